@@ -19,8 +19,8 @@ import (
 	"ferryman/internal/sandbox"
 )
 
-// byHandPostgres is the baseline for PostgreSQL: a script that calls pg_ctl, knows of each event at
-// once, records nothing and asks nobody.
+// byHandPostgres is the baseline for PostgreSQL: a script that calls pg_ctl. It learns of each
+// event at once, and needs no journal or consensus.
 type byHandPostgres struct {
 	*baselineCluster
 	bin     string

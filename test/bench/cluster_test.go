@@ -20,23 +20,22 @@ import (
 	"ferryman/model"
 )
 
-// localCluster is a cluster of three, formed, that a benchmark has for itself.
+// localCluster is a three-node cluster of local processes.
 type localCluster struct {
 	*sandbox.Session
 	b       *testing.B
 	once    sync.Once
-	timeout time.Duration // how long what is waited for may take
+	timeout time.Duration // for await
 }
 
-// The two modes of failover. What was measured before there was a choice is
-// measured in the manual one: some of it stops agents, whose guards would end
-// their databases.
+// manualFailover is used by the benchmarks that stop agents. With automatic failover, the guards
+// would fence the databases.
 var manualFailover = model.FailoverPolicy{Mode: model.FailoverManual}
 
-// agentEnv names the agent where it is built already, as for a user who has no compiler.
+// agentEnv names a prebuilt agent, for a user who cannot run the compiler.
 const agentEnv = "FERRYMAN_BENCH_AGENT"
 
-// buildAgent builds the agent as it is released.
+// buildAgent builds the agent like a release, and returns its path.
 func buildAgent(b *testing.B) string {
 	b.Helper()
 	if path := os.Getenv(agentEnv); path != "" {
@@ -50,7 +49,7 @@ func buildAgent(b *testing.B) string {
 	return path
 }
 
-// startCluster sets a stage, and waits until three nodes are a cluster.
+// startCluster starts a three-node cluster and waits until it has settled.
 func startCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *localCluster {
 	b.Helper()
 	c := newCluster(b, eng, failover, configuration...)
@@ -59,8 +58,8 @@ func startCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolic
 	return c
 }
 
-// newCluster sets a stage, whose document waits to be published, and strikes it when the
-// benchmark ends. Each host takes the configuration on top of its own.
+// newCluster prepares a cluster without publishing its desired state, and destroys it when the
+// benchmark ends. configuration is added to every agent's configuration.
 func newCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *localCluster {
 	b.Helper()
 	st, err := sandbox.New(b.Context(), eng, buildAgent(b))
@@ -109,7 +108,7 @@ func (c *localCluster) createDistantHosts() {
 	}
 }
 
-// destroy ends the cluster before the benchmark does, for one that needs another.
+// destroy destroys the cluster. A benchmark may call it early to start another.
 func (c *localCluster) destroy() {
 	c.once.Do(func() {
 		if err := c.Cluster.Destroy(); err != nil {
@@ -125,7 +124,7 @@ func (c *localCluster) publishNext() {
 	}
 }
 
-// await looks at the cluster until f is content.
+// await returns the first report that satisfies f.
 func (c *localCluster) await(f func(model.Report) error) model.Report {
 	c.b.Helper()
 	ctx, cancel := context.WithTimeout(c.b.Context(), c.timeout)
@@ -142,7 +141,7 @@ func (c *localCluster) await(f func(model.Report) error) model.Report {
 	return seen
 }
 
-// settle waits until the document is what is, and nothing is under way.
+// settle waits until the cluster matches the desired state and no operation is in progress.
 func (c *localCluster) settle() model.Report {
 	c.b.Helper()
 	return c.await(func(r model.Report) error {
@@ -150,7 +149,7 @@ func (c *localCluster) settle() model.Report {
 			return err
 		}
 		if r.State.Switchover != nil {
-			return errors.New("a switchover is under way")
+			return errors.New("a switchover is in progress")
 		}
 		for _, st := range r.State.Ledger {
 			if st.Open() {

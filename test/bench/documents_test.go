@@ -16,9 +16,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// BenchmarkAcceptance is the time from the rename that publishes a document to
-// the leader knowing it as committed, with the api-server's long poll. Run it
-// with -benchtime=20x or more.
+// BenchmarkAcceptance measures the time from publishing a desired state until the leader has
+// committed it, through the api-server's long poll. Run it with -benchtime=20x or more.
 func BenchmarkAcceptance(b *testing.B) {
 	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	r := c.settle()
@@ -47,10 +46,9 @@ func BenchmarkAcceptance(b *testing.B) {
 	times.Report(b, "accepted")
 }
 
-// BenchmarkRollout is what an upgrade of three nodes takes beyond its steps: the
-// time during which, while the rollout is open, no step runs on any node, for
-// each node. Of the configured waits there are none. Each iteration bumps the
-// version once, up or down. Run it with -benchtime=10x.
+// BenchmarkRollout measures the overhead of a three-node upgrade without configured waits: the time
+// per node during which the rollout is open but no step runs. Each iteration upgrades or downgrades
+// once. Run it with -benchtime=10x.
 func BenchmarkRollout(b *testing.B) {
 	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	none := 0
@@ -89,10 +87,10 @@ func BenchmarkRollout(b *testing.B) {
 	overhead.Report(b, "overhead-node")
 }
 
-// spans are stretches of time.
+// spans are time intervals.
 type spans [][2]time.Time
 
-// busy are the stretches between from and to in which some step ran.
+// busy returns the intervals between from and to in which a step was running.
 func busy(ledger []model.Step, from, to time.Time) (merged spans) {
 	var all spans
 	for _, st := range ledger {

@@ -20,18 +20,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// What a lost primary costs: the longest time without a write around it, and the
-// acknowledged writes that are lost. Every benchmark below is run with -benchtime
-// of a few rounds; FERRYMAN_BENCH_TRACE=1 prints what each round consisted of.
+// This file measures the write downtime and data loss when a primary is lost. Run each benchmark
+// with a -benchtime of a few rounds. FERRYMAN_BENCH_TRACE=1 prints the timeline of each round.
 
-// failoverCluster is a cluster with failover in force, and those who write to it.
+// failoverCluster is a cluster with automatic failover, and its writers.
 type failoverCluster struct {
 	*localCluster
 	writers []*writers
-	impacts []impacts // of each
+	impacts []impacts // one for each of writers
 }
 
-// keepLostHosts keeps a killed host a member, so that it comes back on its disk.
+// keepLostHosts keeps a killed host a member, so that it can return with its data.
 const keepLostHosts = "cluster: {dead_after: 10m}\n"
 
 type engine struct {
@@ -41,7 +40,7 @@ type engine struct {
 	write map[string]func(b *testing.B, addr string) writeFunc
 }
 
-// engines are those that are tried, and how their writes count.
+// engines lists the engines to measure, with their kinds of write.
 var engines = []engine{
 	{"demodb", func() (sandbox.Engine, error) { return sandbox.DemoEngine{}, nil }, []string{"acknowledged"},
 		map[string]func(*testing.B, string) writeFunc{"acknowledged": demodbWriter}},
@@ -51,7 +50,7 @@ var engines = []engine{
 		map[string]func(*testing.B, string) writeFunc{"acknowledged": postgresWriter}},
 }
 
-// eachEngine runs a benchmark for each engine that there is.
+// eachEngine runs a sub-benchmark for each engine.
 func eachEngine(b *testing.B, do func(b *testing.B, try func() *failoverCluster)) {
 	for _, e := range engines {
 		b.Run(e.name, func(b *testing.B) { do(b, func() *failoverCluster { return newFailoverCluster(b, e.name) }) })
@@ -77,7 +76,7 @@ func newFailoverCluster(b *testing.B, name string) *failoverCluster {
 	return fc
 }
 
-// within runs a part of a benchmark on the same cluster.
+// within runs a sub-benchmark on the same cluster.
 func (fc *failoverCluster) within(name string, do func(b *testing.B)) {
 	whole := fc.b
 	ok := whole.Run(name, func(b *testing.B) {
@@ -90,8 +89,8 @@ func (fc *failoverCluster) within(name string, do func(b *testing.B)) {
 	}
 }
 
-// ready waits until failover is in force, under the document's lease and no
-// longer one, with the leader elsewhere and nothing under way.
+// ready waits until the cluster is idle, automatic failover is active without an extended lease,
+// and the Raft leader is not on the primary's node.
 func (fc *failoverCluster) ready() model.Report {
 	fc.b.Helper()
 	return fc.await(func(r model.Report) error {
@@ -100,9 +99,9 @@ func (fc *failoverCluster) ready() model.Report {
 		}
 		switch p := r.State.Primary; {
 		case r.View.Self == p.Node:
-			return errors.New("Raft's leader is beside the primary")
+			return errors.New("the Raft leader runs on the primary's node")
 		case p.SyncReplicas != r.View.Nodes[p.Node].Status.Services[0].Instance.SyncReplicas:
-			return errors.New("it is not committed how many hold each write")
+			return errors.New("the number of synchronous replicas is not committed yet")
 		case p.Lease.Longest != p.Lease.Length:
 			return fmt.Errorf("a lease of %s may still run", p.Lease.Longest)
 		}
@@ -120,7 +119,7 @@ func (fc *failoverCluster) checkFailoverActive(r model.Report) error {
 	case r.State.Failover != nil || r.State.Switchover != nil:
 		return errors.New("the primary is being replaced")
 	case p.Lease == nil || !p.Lease.Enforced || p.Lease.Length != fc.Doc.Database.Failover.LeaseTTL:
-		return errors.New("failover is not in force")
+		return errors.New("automatic failover is not active")
 	case held == nil || held.Epoch != p.Epoch || held.Length != p.Lease.Length:
 		return errors.New("the primary does not hold its lease")
 	}
@@ -149,7 +148,7 @@ func (fc *failoverCluster) submit(r model.Request) {
 	}
 }
 
-// awaitWrites waits until every kind of write was acknowledged again.
+// awaitWrites waits until every kind of write succeeds again.
 func (fc *failoverCluster) awaitWrites(since time.Time) {
 	fc.b.Helper()
 	for until := time.Now().Add(sandbox.Timeout); ; time.Sleep(5 * time.Millisecond) {
@@ -169,22 +168,21 @@ func (fc *failoverCluster) awaitWrites(since time.Time) {
 	}
 }
 
-// since tells whether a write that began later was acknowledged.
+// since reports whether a write that began after at was acknowledged.
 func (s *writers) since(at time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.all[max(0, len(s.all)-50):], func(w harness.Write) bool { return w.Began.After(at) })
 }
 
-// round clears what the cluster remembers of failovers, strikes, and mends once
-// writes are back; after that it reads back what was acknowledged. What strike
-// returns is when it had struck.
+// round injects a fault, repairs it once writes have resumed, and reads back the acknowledged
+// writes. inject returns the time of the fault.
 func (fc *failoverCluster) round(before model.Report, inject func() time.Time, repair func()) {
 	fc.b.Helper()
 	for _, s := range fc.writers {
 		s.take()
 	}
-	time.Sleep(200 * time.Millisecond) // writes before
+	time.Sleep(200 * time.Millisecond) // collect writes before the event
 	injected := inject()
 	fc.awaitWrites(injected)
 	if repair != nil {
@@ -195,7 +193,7 @@ func (fc *failoverCluster) round(before model.Report, inject func() time.Time, r
 	fc.account(before, after)
 }
 
-// account reads back from the primary what was acknowledged since last time.
+// account reads back from the primary the writes that were acknowledged since the last call.
 func (fc *failoverCluster) account(before, after model.Report) {
 	fc.b.Helper()
 	primary := after.State.Members[after.State.Primary.Node].Services[0].Address
@@ -222,8 +220,7 @@ func (fc *failoverCluster) account(before, after model.Report) {
 	}
 }
 
-// timeline is what the cluster did, in milliseconds since the last write before the
-// gap.
+// timeline formats the cluster's actions, in milliseconds since the last write before the gap.
 func (fc *failoverCluster) timeline(before, after model.Report, from time.Time) string {
 	var b strings.Builder
 	ms := func(at time.Time) float64 { return float64(at.Sub(from).Microseconds()) / 1000 }
@@ -242,7 +239,7 @@ func (fc *failoverCluster) timeline(before, after model.Report, from time.Time) 
 	return b.String()
 }
 
-// reportImpacts reports every kind of write, and forgets them.
+// reportImpacts reports the results for every kind of write, and resets them.
 func (fc *failoverCluster) reportImpacts() {
 	fc.b.Helper()
 	for i, s := range fc.writers {
@@ -251,14 +248,14 @@ func (fc *failoverCluster) reportImpacts() {
 	}
 }
 
-// setLease makes the document's leases this long.
+// setLease sets leaseTTL in the desired state.
 func (fc *failoverCluster) setLease(ttl time.Duration) {
 	fc.Doc.Database.Failover = harness.AutomaticFailover(ttl)
 	fc.publishNext()
 	fc.ready()
 }
 
-// restartAgents restarts the agents, after which Raft's timings follow the lease.
+// restartAgents restarts the agents, so that Raft's timeouts match the lease.
 func (fc *failoverCluster) restartAgents() {
 	fc.Doc.Agent.RestartGeneration++
 	fc.publishNext()
@@ -267,7 +264,7 @@ func (fc *failoverCluster) restartAgents() {
 
 func primaryOf(r model.Report) model.Member { return r.State.Members[r.State.Primary.Node] }
 
-// powerOff ends all that runs on a host.
+// powerOff kills all processes of a host.
 func (fc *failoverCluster) powerOff(name string) {
 	fc.b.Helper()
 	if err := fc.Cluster.Processes().Kill(fc.b.Context(), name); err != nil {
@@ -275,7 +272,7 @@ func (fc *failoverCluster) powerOff(name string) {
 	}
 }
 
-// powerOn starts a host on the disk that it had.
+// powerOn starts a host with its existing data.
 func (fc *failoverCluster) powerOn(name string) {
 	fc.b.Helper()
 	dir := filepath.Join(fc.Cluster.Dir, "hosts", name)
@@ -292,7 +289,7 @@ func (fc *failoverCluster) powerOn(name string) {
 	}
 }
 
-// crash ends the database of a host, and returns when it is gone.
+// crash kills a host's database, and waits for it to exit.
 func (fc *failoverCluster) crash(name string) {
 	fc.b.Helper()
 	raw, err := os.ReadFile(filepath.Join(fc.Cluster.Dir, "hosts", name, "data", "units", "ferryman-db.json"))
@@ -316,13 +313,11 @@ func (fc *failoverCluster) crash(name string) {
 	}
 }
 
-// crashes is how many databases of one cluster are killed: once more, and some
-// node's would have ended three times within a minute, with its first start, and
-// be replaced for that.
+// crashes is the number of database kills per cluster. With one more, a node would count as
+// crashing repeatedly, and would be replaced.
 const crashes = 3
 
-// BenchmarkProcessKilled is a SIGKILL of the primary's process alone. What it had
-// is on disk.
+// BenchmarkProcessKilled measures a SIGKILL of the primary's process, whose data survives on disk.
 func BenchmarkProcessKilled(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()
@@ -349,7 +344,7 @@ func (fc *failoverCluster) killPrimary(before model.Report) {
 	}, nil)
 }
 
-// close ends the cluster and those who write to it.
+// close stops the writers and destroys the cluster.
 func (fc *failoverCluster) close() {
 	for _, s := range fc.writers {
 		s.stop()
@@ -357,7 +352,7 @@ func (fc *failoverCluster) close() {
 	fc.destroy()
 }
 
-// rotatePrimary has another of the three be the primary in each round.
+// rotatePrimary makes a different node the primary in each round.
 func (fc *failoverCluster) rotatePrimary(n int) model.Report {
 	fc.b.Helper()
 	r := fc.ready()
@@ -385,12 +380,11 @@ func (fc *failoverCluster) awaitNewPrimary(before model.Report) model.Report {
 	})
 }
 
-// leases are those under which a host is lost.
+// leases are the lease lengths with which a host loss is measured.
 var leases = []time.Duration{2 * time.Second, 5 * time.Second}
 
-// BenchmarkHostLost is the end of all that runs on the primary's host at once,
-// while Raft's leader is elsewhere, which is where the plan keeps it. The host
-// comes back on its disk for the next round.
+// BenchmarkHostLost measures the loss of the primary's host while the Raft leader is on another
+// node, as the planner arranges. The host returns with its data for the next round.
 func BenchmarkHostLost(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()
@@ -412,10 +406,9 @@ func BenchmarkHostLost(b *testing.B) {
 	})
 }
 
-// BenchmarkHostOfBothLost is the same with Raft's leader on the lost host. That
-// is not where it stays: the primary is moved to it while the cluster is frozen,
-// and the freeze is lifted as soon as another leads, long before the lease is
-// over, so that it costs nothing. That is checked.
+// BenchmarkHostOfBothLost measures the loss of a host that is both the primary and the Raft leader.
+// The cluster is frozen to keep the two together. The freeze is lifted as soon as there is a new
+// leader, and the benchmark checks that it added no delay.
 func BenchmarkHostOfBothLost(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()
@@ -456,18 +449,18 @@ func (fc *failoverCluster) colocateWithLeader() model.Report {
 	if after.View.Self != after.State.Primary.Node || after.View.Term != r.View.Term || after.State.Frozen == nil {
 		fc.b.Fatalf("the leader moved from the primary's node: %s leads", after.State.Members[after.View.Self].Name)
 	}
-	time.Sleep(3 * time.Second) // the lease is renewed, and whoever lost a vote has given up
+	time.Sleep(3 * time.Second) // let the lease be renewed and any election end
 	return fc.await(fc.checkFailoverActive)
 }
 
-// unfreeze returns when somebody led and did it.
+// unfreeze lifts the freeze as soon as there is a Raft leader.
 func (fc *failoverCluster) unfreeze() time.Time {
 	fc.b.Helper()
 	for until := time.Now().Add(sandbox.Timeout); ; time.Sleep(5 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(fc.b.Context(), time.Second)
 		err := fc.Cluster.Request(ctx, model.Request{Kind: model.RequestUnfreeze, By: "a benchmark"})
 		cancel()
-		if err == nil || errors.Is(err, model.ErrRefused) { // an answer can have been lost
+		if err == nil || errors.Is(err, model.ErrRefused) { // an earlier attempt may have succeeded
 			return time.Now()
 		}
 		if time.Now().After(until) {
@@ -484,7 +477,7 @@ func (fc *failoverCluster) checkFreezeAddedNoDelay(before model.Report, unfrozen
 	case terms == 0:
 		fc.b.Fatal("no other leads")
 	case terms > 1:
-		fc.b.Logf("%d terms passed: a vote was split, or a second leader lost its place and the lease was waited for anew", terms)
+		fc.b.Logf("%d terms passed: a vote was split, or the leader changed again and restarted the wait for the lease", terms)
 	}
 	for _, e := range fc.Report.State.Events {
 		if e.Code == model.EventFailoverStarted && e.Time.After(before.State.Primary.Since) {
@@ -494,11 +487,10 @@ func (fc *failoverCluster) checkFreezeAddedNoDelay(before model.Report, unfrozen
 			return
 		}
 	}
-	fc.b.Fatal("no failover is told of")
+	fc.b.Fatal("no event reports a failover")
 }
 
-// BenchmarkSwitchoverInForce is a planned switchover while failover is automatic
-// in force.
+// BenchmarkSwitchoverInForce measures a switchover while automatic failover is active.
 func BenchmarkSwitchoverInForce(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()
@@ -527,9 +519,8 @@ func (fc *failoverCluster) switchOver() {
 	}, nil)
 }
 
-// BenchmarkAgentsRestarted is a rolling restart of all agents, and after it as
-// long a time in which nothing is done: the longest gap and the slowest write of
-// both. The goal is that the first is no worse.
+// BenchmarkAgentsRestarted compares the longest gap and the slowest write of a rolling agent
+// restart with those of an equally long idle period. The goal is that the restart is no worse.
 func BenchmarkAgentsRestarted(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()

@@ -76,7 +76,7 @@ func BenchmarkFleet(b *testing.B) {
 	for _, s := range servers {
 		s.summarize(ctx, took)
 	}
-	report, _ := json.Marshal(agedReport("size")) // plain fields
+	report, _ := json.Marshal(agedReport("size")) // cannot fail
 	b.ReportMetric(float64(len(report))/1e3, "kB-report")
 	b.ReportMetric(0, "ns/op")
 }
@@ -111,7 +111,7 @@ func (s *fleetServer) write(name string, content []byte) {
 
 // prepare writes the server's files. Each cluster's token is its name.
 func (s *fleetServer) prepare(n int, address string) {
-	donor := httptest.NewTLSServer(nil) // of a certificate
+	donor := httptest.NewTLSServer(nil) // only for its certificate
 	defer donor.Close()
 	cert := donor.TLS.Certificates[0]
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
@@ -248,7 +248,7 @@ func (s *fleetServer) load(ctx context.Context, workers *sync.WaitGroup, n int) 
 				r.State.LastEvent++
 				r.State.Events = append(r.State.Events[1:], sampleEvent(r.State.LastEvent, r.Time))
 			}
-			raw, _ := json.Marshal(r) // plain fields
+			raw, _ := json.Marshal(r) // cannot fail
 			send("POST"+base+"/status", "", raw)
 		})
 	}

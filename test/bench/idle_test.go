@@ -15,10 +15,10 @@ import (
 	"ferryman/internal/sandbox"
 )
 
-// usage is what the kernel counts of one process.
+// usage is the resource usage of one process.
 type usage struct {
 	cpu       time.Duration // user and system
-	rss, anon int           // bytes resident, and those of them that no file backs
+	rss, anon int           // resident and anonymous memory, in bytes
 }
 
 // clockTick is USER_HZ, which is 100 on every Linux that Go runs on.
@@ -55,7 +55,7 @@ func usageOf(pid int) (u usage, err error) {
 	return u, nil
 }
 
-// agents are the processes of the agents, by the host's name.
+// agents returns the agents' process IDs, by host name.
 func (c *localCluster) agents() map[string]int {
 	c.b.Helper()
 	hosts, err := c.Cluster.Hosts()
@@ -75,16 +75,15 @@ func (c *localCluster) agents() map[string]int {
 	return pids
 }
 
-// BenchmarkIdle is what agents cost that have nothing to do, beside databases
-// that nobody writes to: each iteration is ten seconds of three of them. Run it
-// with -benchtime=6x.
+// BenchmarkIdle measures the CPU and memory use of three idle agents. Each iteration takes ten
+// seconds. Run it with -benchtime=6x.
 func BenchmarkIdle(b *testing.B) {
 	idleAgents(b, startCluster(b, sandbox.DemoEngine{}, manualFailover))
 }
 
-// idleUsage is the time that processes spend during the rounds, and their memory after them.
+// idleUsage returns the CPU time that processes use during the rounds, and their memory afterwards.
 func idleUsage(b *testing.B, pids map[string]int) (map[string]usage, time.Duration) {
-	time.Sleep(5 * time.Second) // what the forming left behind
+	time.Sleep(5 * time.Second) // let the work after the bootstrap finish
 	measure := func() map[string]usage {
 		all := map[string]usage{}
 		for name, pid := range pids {

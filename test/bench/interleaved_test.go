@@ -39,7 +39,7 @@ type contender struct {
 
 	impacts       map[string]impacts // by kind of write
 	fsyncs, agent []int              // consecutive calls in each round: all, and Ferryman's own
-	took          time.Duration      // by all its rounds
+	took          time.Duration      // the total of its rounds
 }
 
 // interleave runs one round of each contender in turn, so that a change in the machine's speed
@@ -76,7 +76,7 @@ func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
 	if c.prepare != nil {
 		c.prepare(n)
 	}
-	syscall.Sync() // what the others have written is not this contender's to flush
+	syscall.Sync() // flush the other contenders' writes first
 	var impacts []harness.Impact
 	calls := disk.during(fsyncTime, func() {
 		c.eachClient((*writers).start)
@@ -131,7 +131,7 @@ func newest(all ...impacts) (impacts []harness.Impact) {
 	return impacts
 }
 
-// switchingOver is Ferryman in a planned switchover.
+// switchingOver returns the contender for Ferryman's switchover.
 func switchingOver(fc *failoverCluster) *contender {
 	return &contender{name: "ferryman", clients: func() []*writers { return fc.writers },
 		round: func() []harness.Impact {
@@ -140,8 +140,8 @@ func switchingOver(fc *failoverCluster) *contender {
 		}}
 }
 
-// restarting is Ferryman after the primary's process was killed. Each node is killed twice; then
-// the cluster is replaced, because a third crash would delay the restart.
+// restarting returns the contender for Ferryman's restart of a killed primary. Each node is killed
+// twice; then the cluster is replaced, because a third crash would delay the restart.
 func restarting(b *testing.B, engine string) *contender {
 	fc := newFailoverCluster(b, engine)
 	return &contender{name: "ferryman", clients: func() []*writers { return fc.writers },
@@ -162,7 +162,7 @@ func restarting(b *testing.B, engine string) *contender {
 func (w *baselineCluster) contender(name string, ready func() *baselineHost, e event) *contender {
 	return &contender{name: name, clients: func() []*writers { return []*writers{w.writers} },
 		round: func() []harness.Impact {
-			w.round(ready, e.strike, e.mend)
+			w.round(ready, e.inject, e.repair)
 			return newest(w.deeds)
 		}}
 }
@@ -179,21 +179,21 @@ func BenchmarkInterleaved(b *testing.B) {
 	b.Run("postgresql-switchover", func(b *testing.B) {
 		script := newByHandPostgres(b)
 		all := []*contender{switchingOver(newFailoverCluster(b, "postgresql")),
-			script.contender("by-hand", script.ready, event{strike: script.switchOver, mend: script.repoint})}
+			script.contender("by-hand", script.ready, event{inject: script.switchOver, repair: script.repoint})}
 		if peers {
 			w := newPatroniCluster(b, patroniFast, false)
-			all = append(all, w.contender("patroni", w.ready, event{strike: w.switchOver}))
+			all = append(all, w.contender("patroni", w.ready, event{inject: w.switchOver}))
 		}
 		interleave(b, disk, all...)
 	})
 	b.Run("postgresql-killed", func(b *testing.B) {
 		script := newByHandPostgres(b)
 		all := []*contender{restarting(b, "postgresql"),
-			script.contender("by-hand", script.ready, event{strike: script.killAndStart}),
-			script.contender("clean-restart", script.ready, event{strike: script.restart})}
+			script.contender("by-hand", script.ready, event{inject: script.killAndStart}),
+			script.contender("clean-restart", script.ready, event{inject: script.restart})}
 		if peers {
 			w := newPatroniCluster(b, patroniFast, false)
-			all = append(all, w.contender("patroni", w.ready, event{strike: (*baselineHost).killPostmaster}))
+			all = append(all, w.contender("patroni", w.ready, event{inject: (*baselineHost).killPostmaster}))
 		}
 		interleave(b, disk, all...)
 	})

@@ -24,23 +24,22 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// What grows with the data. As much as gigabytesEnv says is in Redis, by its own
-// used_memory, in values that do not compress.
+// This file measures the costs that grow with the data. gigabytesEnv sets Redis's used_memory,
+// which is filled with incompressible values.
 
 const (
 	gigabytesEnv = "FERRYMAN_BENCH_GB"
 	gigabytes    = 5.0
-	largeValue   = 1000 // bytes; with what Redis keeps beside them they fill one of its allocator's sizes
+	largeValue   = 1000 // bytes; with Redis's overhead, this fills one allocator size class
 )
 
-// largeSize is how much that is, where the machine has room for it: three servers
-// hold it, and each has it on disk as a snapshot, as a log, and for a time as the
-// next one of them.
+// largeSize returns the size of the data set, if the machine has enough memory and disk space. Each
+// of three servers holds it in memory, as an RDB file, as an AOF, and temporarily as a rewrite.
 func largeSize(b *testing.B) int {
 	b.Helper()
 	gb, err := strconv.ParseFloat(cmp.Or(os.Getenv(gigabytesEnv), fmt.Sprint(gigabytes)), 64)
 	if err != nil || gb <= 0 {
-		b.Fatalf("%s is no number of gigabytes: %q", gigabytesEnv, os.Getenv(gigabytesEnv))
+		b.Fatalf("%s is not a number of gigabytes: %q", gigabytesEnv, os.Getenv(gigabytesEnv))
 	}
 	size := int(gb * 1e9)
 	info, err := os.ReadFile("/proc/meminfo")
@@ -62,14 +61,12 @@ func largeSize(b *testing.B) int {
 	return size
 }
 
-// BenchmarkLargeRedis is what a planned switchover and a planned restart of a
-// replica cost with gigabytes of data. Each iteration is a switchover. After those
-// a rollout restarts a replica, and then one that nobody manages is restarted, on
-// the same data and with the same writers. Run it with -benchtime=5x.
+// BenchmarkLargeRedis measures switchovers and replica restarts with gigabytes of data. Each
+// iteration is a switchover. Afterwards a rollout restarts a replica, and an unmanaged replica with
+// the same data and writers is restarted for comparison. Run it with -benchtime=5x.
 //
-// A replica is away from when it follows its primary no more until it has all that
-// the primary had when it came back. A passage is all that the rollout does for its
-// node: it ends when the log on disk holds all data again, too.
+// A replica counts as absent from when it stops replicating until it has reached the offset that
+// the primary had at its return. A node update lasts longer, until the AOF is complete again.
 func BenchmarkLargeRedis(b *testing.B) {
 	size := largeSize(b)
 	eng, err := sandbox.NewRedisEngine()
@@ -84,7 +81,7 @@ func BenchmarkLargeRedis(b *testing.B) {
 		began = time.Now()
 	}
 
-	// The founder is filled before others are there: they get a copy of all at once.
+	// Fill the bootstrap node first, so that the replicas get everything in one full resync.
 	fc.Doc.Nodes = 1
 	fc.publishNext()
 	fill(b, primaryOf(fc.settle()).Services[0].Address, size)
@@ -109,7 +106,7 @@ func BenchmarkLargeRedis(b *testing.B) {
 	done("a bare one restarted")
 }
 
-// write begins to write as eachEngine's trials do.
+// write starts the same writers as newFailoverCluster.
 func (fc *failoverCluster) write(addrs []string) {
 	for _, w := range redisWrites {
 		fc.writers = append(fc.writers, startWriters(fc.b, w.name, addrs, func(addr string) writeFunc { return redisWriter(w.replicas)(fc.b, addr) }))
@@ -117,10 +114,10 @@ func (fc *failoverCluster) write(addrs []string) {
 	fc.impacts = make([]impacts, len(fc.writers))
 }
 
-// fill writes until the server holds so many bytes.
+// fill writes until the server's used_memory reaches the given size.
 func fill(b *testing.B, addr string, size int) {
 	b.Helper()
-	const each = 500 // writes that go out together
+	const each = 500 // writes per pipeline
 	client := harness.RedisClient(addr)
 	defer client.Close()
 	source := rand.New(rand.NewPCG(1, 2))
@@ -159,7 +156,7 @@ func fill(b *testing.B, addr string, size int) {
 	b.Logf("%.1f GB in memory: %d keys of %d bytes", float64(size)/1e9, keys, largeValue)
 }
 
-// awaitNoPersistence waits until the cluster is ready, and no server writes its data to disk.
+// awaitNoPersistence waits until the cluster is ready and no server is saving its data.
 func (fc *failoverCluster) awaitNoPersistence() {
 	fc.b.Helper()
 	for _, addr := range services(fc.ready()) {
@@ -182,14 +179,14 @@ func checkNoPersistence(b *testing.B, client *goredis.Client) {
 	}
 }
 
-// restartReplica publishes a restart of all databases, and returns once the first
-// replica has passed, with the snapshot that it stopped with.
+// restartReplica starts a rolling restart of the databases, and returns once the first replica has
+// been updated.
 func (fc *failoverCluster) restartReplica() (snapshot string) {
 	fc.b.Helper()
 	fc.awaitNoPersistence()
 	before := fc.ready()
 	ctx, cancel := context.WithCancel(fc.b.Context())
-	defer cancel() // of the other replica
+	defer cancel() // stops watching the other replica
 	away := map[model.NodeID]func() (time.Duration, error){}
 	for id, m := range before.State.Members {
 		if id != before.State.Primary.Node {
@@ -225,8 +222,8 @@ func (fc *failoverCluster) restartReplica() (snapshot string) {
 	return snapshot
 }
 
-// watchAbsence watches a replica until ctx ends. What it returns waits until the replica
-// was away and is back, and tells how long that took.
+// watchAbsence watches a replica until ctx is done. The returned function waits until the replica
+// has left and caught up again, and returns how long that took.
 func watchAbsence(ctx context.Context, b *testing.B, replica, primary string) func() (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	var took time.Duration
@@ -242,7 +239,7 @@ func measureAbsence(ctx context.Context, replica, primary string) (time.Duration
 	defer follower.Close()
 	defer leader.Close()
 	var left time.Time
-	goal := -1 // where the primary was when the replica came back
+	goal := -1 // the primary's offset when the replica returned
 	for {
 		asked := time.Now()
 		in, err := redisSection(ctx, follower, "replication")
@@ -272,9 +269,9 @@ func measureAbsence(ctx context.Context, replica, primary string) (time.Duration
 	}
 }
 
-// restartUnmanagedReplica restarts a replica that nobody manages, as systemd would, with the
-// snapshots of Redis's own configuration and without a log of commands: a start
-// from a log needs a full copy from the primary, and takes longer.
+// restartUnmanagedReplica restarts a replica without an agent, as systemd would. It uses Redis's
+// default RDB snapshots and no AOF, because a start from an AOF needs a full resync and takes
+// longer.
 func restartUnmanagedReplica(b *testing.B, snapshot string) {
 	b.Helper()
 	var both []*daemon
@@ -300,7 +297,7 @@ func restartUnmanagedReplica(b *testing.B, snapshot string) {
 		defer startWriters(b, w.name, []string{primary.addr}, func(addr string) writeFunc { return redisWriter(w.replicas)(b, addr) }).stop()
 	}
 	away := watchAbsence(b.Context(), b, replica.addr, primary.addr)
-	time.Sleep(200 * time.Millisecond) // writes before
+	time.Sleep(200 * time.Millisecond) // collect writes before the event
 	began := time.Now()
 	if err := replica.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		b.Fatal(err)

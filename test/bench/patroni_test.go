@@ -23,22 +23,22 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// patroniTimings are what Patroni is set to, in seconds.
+// patroniTimings are Patroni's ttl, loop_wait and retry_timeout, in seconds.
 type patroniTimings struct{ ttl, wait, retry int }
 
 var (
 	patroniDefault = patroniTimings{30, 10, 10}
-	patroniFast    = patroniTimings{20, 1, 3} // the least that it takes
+	patroniFast    = patroniTimings{20, 1, 3} // the minimum that Patroni allows
 )
 
-// patroniCluster are three hosts, each with etcd, Patroni and PostgreSQL.
+// patroniCluster is three hosts, each with etcd, Patroni and PostgreSQL.
 type patroniCluster struct {
 	*baselineCluster
-	home    string // its programs
+	home    string // the installation directory
 	timings patroniTimings
 	sync    bool
-	rest    map[*baselineHost]string // where Patroni answers
-	client  map[*baselineHost]string // where etcd does
+	rest    map[*baselineHost]string // Patroni's REST address
+	client  map[*baselineHost]string // etcd's client address
 	peer    map[*baselineHost]string
 }
 
@@ -63,7 +63,7 @@ func newPatroniCluster(b *testing.B, timings patroniTimings, sync bool) *patroni
 	return w
 }
 
-// configuration is what Patroni's own manual has for such a node, with its defaults.
+// configuration returns a node's configuration as in Patroni's manual, with its defaults.
 func (w *patroniCluster) configuration(n *baselineHost) []byte {
 	host, _, _ := net.SplitHostPort(n.addr)
 	var stores []string
@@ -100,7 +100,7 @@ postgresql:
 		filepath.Join(n.dir, "pgpass"), login, host)
 }
 
-// powerOn starts what a host runs, on the disk that it had.
+// powerOn starts a host's programs with their existing data.
 func (w *patroniCluster) powerOn(n *baselineHost) {
 	w.b.Helper()
 	var cluster []string
@@ -114,7 +114,7 @@ func (w *patroniCluster) powerOn(n *baselineHost) {
 	n.run(filepath.Join(w.home, "bin", "patroni"), filepath.Join(n.dir, "patroni.yml"))
 }
 
-// call asks the Patroni of a host.
+// call sends a request to a host's Patroni.
 func (w *patroniCluster) call(n *baselineHost, path string, body any) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(w.b.Context(), 2*sandbox.Timeout)
 	defer cancel()
@@ -139,7 +139,7 @@ func (w *patroniCluster) call(n *baselineHost, path string, body any) ([]byte, e
 	return said, err
 }
 
-// ready waits until there is a leader, whom the two others follow, and etcd is whole.
+// ready waits until there is a leader with two streaming replicas, and etcd is healthy.
 func (w *patroniCluster) ready() (leader *baselineHost) {
 	w.b.Helper()
 	w.until(func() error {
@@ -203,7 +203,7 @@ func (w *patroniCluster) switchOver(primary *baselineHost) {
 	w.must(primary, "/switchover", map[string]string{"leader": primary.name, "candidate": w.other(primary).name})
 }
 
-// restart restarts the server of a host, as an upgrade of its package needs it.
+// restart restarts a host's server, as a package upgrade requires.
 func (w *patroniCluster) restart(n *baselineHost) { w.must(n, "/restart", map[string]string{}) }
 
 func (w *patroniCluster) replicas(primary *baselineHost) (all []*baselineHost) {
@@ -215,8 +215,8 @@ func (w *patroniCluster) replicas(primary *baselineHost) (all []*baselineHost) {
 	return all
 }
 
-// measure strikes a cluster of Patroni's. A rolling restart has two forms: as `patronictl restart`
-// does it, which restarts the primary where it is, and with a switchover before that.
+// measure runs the events on a Patroni cluster. A rolling restart is measured twice: with the
+// primary restarted in place, as `patronictl restart` does, and with a switchover first.
 func (w *patroniCluster) measure() {
 	if out, err := exec.Command(filepath.Join(w.home, "bin", "patroni"), "--version").Output(); err == nil {
 		w.b.Logf("%s, ttl %d, loop_wait %d, synchronous_mode %t", bytes.TrimSpace(out), w.timings.ttl, w.timings.wait, w.sync)

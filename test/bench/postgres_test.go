@@ -27,7 +27,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// postgresWriter writes to PostgreSQL, which acknowledges what its configuration says.
+// postgresWriter writes to PostgreSQL. The server's configuration decides what a commit guarantees.
 func postgresWriter(b *testing.B, addr string) writeFunc {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -63,8 +63,8 @@ func postgresWriter(b *testing.B, addr string) writeFunc {
 	}
 }
 
-// baselineCluster are three PostgreSQL servers that another than Ferryman cares for, and those who write to
-// them. The servers, the writers and the count of what is lost are the same.
+// baselineCluster is three PostgreSQL servers that Ferryman does not manage. It uses the same
+// servers, writers and count of lost writes as Ferryman's benchmarks.
 type baselineCluster struct {
 	b       *testing.B
 	dir     string
@@ -73,11 +73,11 @@ type baselineCluster struct {
 	deeds   impacts
 }
 
-// baselineHost is one of the three hosts: whatever runs there works in a directory of its own.
+// baselineHost is one of the three hosts. Its processes run in its own directory.
 type baselineHost struct {
 	name, dir string
-	addr      string         // of its server
-	pids      map[string]int // of what was run there, by program
+	addr      string         // the address of PostgreSQL
+	pids      map[string]int // process IDs, by program
 	b         *testing.B
 }
 
@@ -99,7 +99,7 @@ func newBaselineCluster(b *testing.B) *baselineCluster {
 	return w
 }
 
-// powerOff ends all that runs on the host at once.
+// powerOff kills all processes of the host at once.
 func (n *baselineHost) powerOff() {
 	hosts := &apiserver.Process{Base: filepath.Dir(n.dir), Log: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithTimeout(context.Background(), sandbox.Timeout)
@@ -109,7 +109,7 @@ func (n *baselineHost) powerOff() {
 	}
 }
 
-// run starts a program of the host, which ends with it.
+// run starts a program on the host. powerOff kills it.
 func (n *baselineHost) run(program string, args ...string) {
 	n.b.Helper()
 	log, err := os.OpenFile(filepath.Join(n.dir, filepath.Base(program)+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -128,7 +128,7 @@ func (n *baselineHost) run(program string, args ...string) {
 
 func (n *baselineHost) data() string { return filepath.Join(n.dir, "data") }
 
-// postmaster is the first process of the server.
+// postmaster returns the PID of the postmaster.
 func (n *baselineHost) postmaster() int {
 	n.b.Helper()
 	raw, err := os.ReadFile(filepath.Join(n.data(), "postmaster.pid"))
@@ -147,7 +147,7 @@ func (n *baselineHost) killPostmaster() {
 	}
 }
 
-// ask asks the server of the host.
+// ask runs a query on the host's server.
 func (n *baselineHost) ask(ctx context.Context, sql string) (string, error) {
 	host, port, _ := net.SplitHostPort(n.addr)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -164,7 +164,7 @@ func (n *baselineHost) ask(ctx context.Context, sql string) (string, error) {
 	return string(results[len(results)-1].Rows[0][0]), nil
 }
 
-// until waits until f is content.
+// until calls f until it returns nil.
 func (w *baselineCluster) until(f func() error) {
 	w.b.Helper()
 	var err error
@@ -176,7 +176,7 @@ func (w *baselineCluster) until(f func() error) {
 	w.b.Fatalf("%v; the last write: %v", err, w.writers.failures())
 }
 
-// failures is what the last writes came to.
+// failures returns the result of the last write to each address.
 func (s *writers) failures() map[string]error {
 	if s == nil {
 		return nil
@@ -205,13 +205,13 @@ func (w *baselineCluster) write() {
 	})
 }
 
-// round strikes, waits for a write that began later, mends, and reads back what was acknowledged.
-// Ready returns the primary once all three are there.
+// round injects a fault, waits for a later write, repairs the fault, and reads back the
+// acknowledged writes. ready must return the primary once all three servers are up.
 func (w *baselineCluster) round(ready func() *baselineHost, inject func(primary *baselineHost), repair func(lost *baselineHost)) {
 	w.b.Helper()
 	primary := ready()
 	w.writers.take()
-	time.Sleep(200 * time.Millisecond) // writes before
+	time.Sleep(200 * time.Millisecond) // collect writes before the event
 	inject(primary)
 	injected := time.Now()
 	w.until(func() error {
@@ -237,11 +237,11 @@ func (w *baselineCluster) round(ready func() *baselineHost, inject func(primary 
 	}
 }
 
-// event is one that all are measured by.
+// event is a fault or operation that is measured for every contender.
 type event struct {
 	name   string
-	strike func(primary *baselineHost)
-	mend   func(lost *baselineHost)
+	inject func(primary *baselineHost)
+	repair func(lost *baselineHost)
 }
 
 // measureEvents measures events, one after the other.
@@ -252,7 +252,7 @@ func (w *baselineCluster) measureEvents(ready func() *baselineHost, events ...ev
 			w.b = b
 			defer func() { w.b = whole }()
 			for b.Loop() {
-				w.round(ready, e.strike, e.mend)
+				w.round(ready, e.inject, e.repair)
 			}
 			w.deeds.report(b, "acknowledged")
 			w.deeds = nil
@@ -272,8 +272,8 @@ func BenchmarkIdlePostgres(b *testing.B) {
 	idleAgents(b, startCluster(b, eng, harness.AutomaticFailover(model.DefaultLeaseTTL.Std())))
 }
 
-// BenchmarkDatabasesRestarted is a rolling restart of all databases, as an upgrade of their version
-// makes it: replicas, a switchover, the old primary.
+// BenchmarkDatabasesRestarted measures a rolling restart of all databases in the order of an
+// upgrade: the replicas, a switchover, and the old primary.
 func BenchmarkDatabasesRestarted(b *testing.B) {
 	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
 		fc := try()

@@ -18,20 +18,18 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// A write to Redis is accepted when SET says so, and acknowledged when WAIT saw
-// it on a replica. A replica that has just turned to another primary confirms
-// nothing for up to a second, by Redis's own clock, whoever makes the switchover;
-// so both gaps are measured.
+// A write to Redis is accepted when SET succeeds, and acknowledged when WAIT confirms it on a
+// replica. A replica that has just changed its primary confirms nothing for up to a second, with or
+// without Ferryman, so both gaps are measured.
 
-// redisProbes write to every instance; a write counts when it is accepted, or,
-// with replicas, when that many have it.
+// redisProbes writes to every instance. A write counts once the given number of replicas have it.
 func redisProbes(b *testing.B, addrs []string, replicas int) []put {
 	var puts []put
 	for _, addr := range addrs {
 		client := harness.RedisClient(addr)
 		b.Cleanup(func() { client.Close() })
 		puts = append(puts, func(ctx context.Context, n int) error {
-			// WAIT speaks of its own connection.
+			// WAIT covers only its own connection's writes.
 			conn := client.Conn()
 			defer conn.Close()
 			if err := conn.Set(ctx, "probe", sandbox.Key(n), 0).Err(); err != nil || replicas == 0 {
@@ -62,9 +60,8 @@ var redisWrites = []struct {
 	replicas int
 }{{"accepted", 0}, {"acknowledged", 1}}
 
-// BenchmarkSwitchoverRedis is the longest time without a write around a planned
-// switchover of three Redis servers under manual failover. Run it
-// with -benchtime=20x or more.
+// BenchmarkSwitchoverRedis measures the write downtime of a switchover among three Redis servers
+// with manual failover. Run it with -benchtime=20x or more.
 func BenchmarkSwitchoverRedis(b *testing.B) {
 	for _, w := range redisWrites {
 		b.Run(w.name, func(b *testing.B) {
@@ -77,7 +74,7 @@ func BenchmarkSwitchoverRedis(b *testing.B) {
 }
 
 // redisByHand is a script that pauses writes, waits until the candidate has caught up, promotes it
-// and points the others to it. It records nothing and asks nobody.
+// and points the others to it. It needs no journal or consensus.
 func redisByHand(b *testing.B) *contender {
 	var addrs []string
 	servers := map[string]*goredis.Client{}
@@ -99,7 +96,7 @@ func redisByHand(b *testing.B) *contender {
 		for _, s := range clients {
 			s.take()
 		}
-		time.Sleep(200 * time.Millisecond) // writes before
+		time.Sleep(200 * time.Millisecond) // collect writes before the event
 		byHand(b, servers, addrs[0], addrs[1])
 		addrs = []string{addrs[1], addrs[2], addrs[0]}
 		switched := time.Now()
@@ -160,7 +157,7 @@ func redisInfo(b *testing.B, c *goredis.Client) map[string]string {
 	return in
 }
 
-// redisSection is one section of INFO.
+// redisSection returns one section of INFO.
 func redisSection(ctx context.Context, c *goredis.Client, name string) (map[string]string, error) {
 	text, err := c.Info(ctx, name).Result()
 	in := map[string]string{}
@@ -171,7 +168,7 @@ func redisSection(ctx context.Context, c *goredis.Client, name string) (map[stri
 	return in, err
 }
 
-// awaitReplicas waits until n replicas stream from the server, and confirm.
+// awaitReplicas waits until n replicas stream from the server and acknowledge writes.
 func awaitReplicas(b *testing.B, c *goredis.Client, n int) {
 	b.Helper()
 	until := time.Now().Add(sandbox.Timeout)

@@ -24,7 +24,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// sentinelCluster are three Redis servers, three Sentinels, and those who write.
+// sentinelCluster is three Redis servers, three Sentinels, and their writers.
 type sentinelCluster struct {
 	b       *testing.B
 	dir     string
@@ -33,13 +33,13 @@ type sentinelCluster struct {
 	guards  []*daemon // the Sentinels; one is on each server's host
 	writers []*writers
 	deeds   []impacts
-	named   impacts // of those writes alone that went to the instance that Sentinels named
+	named   impacts // only writes to the primary that the Sentinels reported
 
 	mu    sync.Mutex
 	names []primaryReport
 }
 
-// primaryReport is what a Sentinel said from then on.
+// primaryReport records which primary a Sentinel reported, and since when.
 type primaryReport struct {
 	at   time.Time
 	addr string
@@ -54,7 +54,7 @@ type daemon struct {
 
 const watchedName = "bench"
 
-// newSentinelCluster starts all of it, and ends it with the benchmark.
+// newSentinelCluster starts the servers and Sentinels, and stops them when the benchmark ends.
 func newSentinelCluster(b *testing.B, tm harness.SentinelTimings) *sentinelCluster {
 	b.Helper()
 	for _, program := range []string{"redis-server", "redis-sentinel"} {
@@ -114,8 +114,7 @@ func newDaemon(b *testing.B, dir, program, conf string) *daemon {
 	}
 	d := &daemon{addr: addr, program: program, conf: filepath.Join(dir, "conf"), log: filepath.Join(dir, "log"), client: harness.RedisClient(addr)}
 	b.Cleanup(func() { d.client.Close() })
-	// Who connects from an address of loopback is seen at 127.0.0.1, unless it says
-	// where it is.
+	// Loopback connections appear to come from 127.0.0.1, unless the server announces its address.
 	announce := "replica-announce-ip"
 	if program == "redis-sentinel" {
 		announce = "sentinel announce-ip"
@@ -124,7 +123,7 @@ func newDaemon(b *testing.B, dir, program, conf string) *daemon {
 	return d
 }
 
-// append adds to the configuration; Redis rewrites it, and takes the last word.
+// append adds lines to the configuration file. Redis rewrites that file, and the last setting wins.
 func (d *daemon) append(b *testing.B, text string) {
 	b.Helper()
 	f, err := os.OpenFile(d.conf, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -166,7 +165,7 @@ func (d *daemon) kill() {
 	}
 }
 
-// until waits until f is content.
+// until calls f until it returns nil.
 func (w *sentinelCluster) until(f func() error) {
 	w.b.Helper()
 	var err error
@@ -197,7 +196,7 @@ func (w *sentinelCluster) ready() *daemon {
 		}
 		i := slices.IndexFunc(w.servers, func(d *daemon) bool { return d.addr == addr })
 		if i < 0 {
-			return fmt.Errorf("%q is no server", addr)
+			return fmt.Errorf("%q is not a known server", addr)
 		}
 		primary = w.servers[i]
 		for _, d := range w.servers {
@@ -215,7 +214,7 @@ func (w *sentinelCluster) ready() *daemon {
 	return primary
 }
 
-// healthyPrimary returns the primary that a Sentinel names, if it misses nothing.
+// healthyPrimary returns the primary that a Sentinel reports, if it sees all other processes as up.
 func (d *daemon) healthyPrimary(ctx context.Context) (string, error) {
 	m, err := harness.RedisMap(d.client.Do(ctx, "sentinel", "master", watchedName).Result())
 	if err != nil {
@@ -238,8 +237,8 @@ func (d *daemon) healthyPrimary(ctx context.Context) (string, error) {
 	return net.JoinHostPort(m["ip"], m["port"]), nil
 }
 
-// listen keeps asking all Sentinels who the primary is: the newest answer of any
-// is what a client that asks them, or hears of a switch, would know.
+// listen keeps asking all Sentinels for the primary. The newest answer is what a Sentinel client
+// would know.
 func (w *sentinelCluster) listen(primary *daemon) {
 	w.names = []primaryReport{{time.Time{}, primary.addr}}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(w.b.Context()))
@@ -269,7 +268,8 @@ func (w *sentinelCluster) listen(primary *daemon) {
 	}
 }
 
-// writesToReportedPrimary are the writes that began at the instance that was named then.
+// writesToReportedPrimary returns the writes that went to the instance then reported as the
+// primary.
 func (w *sentinelCluster) writesToReportedPrimary(all []harness.Write) (out []harness.Write) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -288,15 +288,15 @@ func (w *sentinelCluster) writesToReportedPrimary(all []harness.Write) (out []ha
 	return out
 }
 
-// round strikes, waits until another is the primary, mends, and reads back once
-// all is as before.
+// round injects a fault, waits for a new primary, repairs the fault, and reads the writes back once
+// the cluster is healthy.
 func (w *sentinelCluster) round(inject func(primary *daemon), repair func(lost, primary *daemon)) {
 	w.b.Helper()
 	primary := w.ready()
 	for _, s := range w.writers {
 		s.take()
 	}
-	time.Sleep(200 * time.Millisecond) // writes before
+	time.Sleep(200 * time.Millisecond) // collect writes before the event
 	began := time.Now()
 	inject(primary)
 	var next *daemon
@@ -345,15 +345,14 @@ func (w *sentinelCluster) round(inject func(primary *daemon), repair func(lost, 
 	}
 }
 
-// at tells whether a write that began later was acknowledged by that instance.
+// at reports whether the instance acknowledged a write that began after the given time.
 func (s *writers) at(addr string, since time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.all, func(w harness.Write) bool { return w.Addr == addr && w.Began.After(since) })
 }
 
-// timeline is what the Sentinels said since then, with the milliseconds that have
-// passed.
+// timeline formats the Sentinels' log lines since the given time, with offsets in milliseconds.
 func (w *sentinelCluster) timeline(since time.Time) string {
 	var lines []string
 	for i, g := range w.guards {
@@ -408,12 +407,12 @@ func (w *sentinelCluster) demote(old, primary *daemon) {
 	}
 }
 
-// host is the Sentinel beside a server.
+// host returns the Sentinel on a server's host.
 func (w *sentinelCluster) host(d *daemon) *daemon { return w.guards[slices.Index(w.servers, d)] }
 
-// sentinelRounds are the three events. What is started again follows the new
-// primary from the start, as a person would have it; by itself it would come up
-// as an empty primary, and Sentinel would turn it only after some ten seconds.
+// sentinelRounds measures the three events. A restarted server is configured as a replica of the
+// new primary, as an operator would do. Otherwise it would start as an empty primary, and Sentinel
+// would reconfigure it only after about ten seconds.
 func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 	w := newSentinelCluster(b, tm)
 	for _, program := range []string{"redis-server", "redis-sentinel"} {
@@ -427,12 +426,12 @@ func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 	}
 	for _, e := range []struct {
 		name   string
-		strike func(primary *daemon)
-		mend   func(lost, primary *daemon)
+		inject func(primary *daemon)
+		repair func(lost, primary *daemon)
 	}{
 		{"process", func(p *daemon) { p.kill() }, back},
 		{"host", func(p *daemon) {
-			// At once: who is left must not hear from one of the two alone.
+			// Kill both at once, so that the survivors never hear from only one of them.
 			host := w.host(p)
 			_ = host.cmd.Process.Kill()
 			p.kill()
@@ -446,7 +445,7 @@ func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 		ok := b.Run(e.name, func(b *testing.B) {
 			w.b = b
 			for b.Loop() {
-				w.round(e.strike, e.mend)
+				w.round(e.inject, e.repair)
 			}
 			w.reportImpacts()
 		})
@@ -456,13 +455,12 @@ func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 	}
 }
 
-// BenchmarkSentinelDefault is with the settings that it is shipped with. A round
-// takes more than half a minute.
+// BenchmarkSentinelDefault uses Sentinel's shipped settings. A round takes more than 30 seconds.
 func BenchmarkSentinelDefault(b *testing.B) { sentinelRounds(b, harness.SentinelDefault) }
 
-// BenchmarkSentinelFast is with its fastest; see above.
+// BenchmarkSentinelFast uses Sentinel's fastest settings; see harness.SentinelFast.
 func BenchmarkSentinelFast(b *testing.B) { sentinelRounds(b, harness.SentinelFast) }
 
-// BenchmarkSentinelSafe is with the fastest under which a primary that is cut
-// off stops before another is made.
+// BenchmarkSentinelSafe uses the fastest settings with which a partitioned primary stops accepting
+// writes before a replica is promoted.
 func BenchmarkSentinelSafe(b *testing.B) { sentinelRounds(b, harness.SentinelSafe) }

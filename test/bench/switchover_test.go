@@ -16,9 +16,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// probes write to every instance at the same time, as fast as each answers, so
-// that the longest time without any acknowledged write is that of the cluster:
-// it does not depend on how a client finds the primary.
+// probes write to every instance at once, as fast as each responds. The longest gap is then the
+// cluster's write downtime, independent of how a client finds the primary.
 type probes struct {
 	cancel context.CancelFunc
 	owned  sync.WaitGroup
@@ -32,8 +31,7 @@ type probes struct {
 // put writes once and returns nil when the write is acknowledged.
 type put func(ctx context.Context, n int) error
 
-// probe writes until stop. An instance that refuses is asked again a moment
-// later.
+// probe writes until stop is called. After a refusal it pauses briefly.
 func probe(ctx context.Context, puts ...put) *probes {
 	p := &probes{}
 	ctx, p.cancel = context.WithCancel(ctx)
@@ -64,7 +62,7 @@ func (p *probes) acknowledged() {
 	p.last = now
 }
 
-// restart forgets the longest gap.
+// restart resets the longest gap.
 func (p *probes) restart() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -82,7 +80,7 @@ func (p *probes) stop() {
 	p.owned.Wait()
 }
 
-// services are the addresses of all of them, in no order.
+// services returns the addresses of all databases, in no particular order.
 func services(r model.Report) (list []string) {
 	for _, m := range r.State.Members {
 		for _, s := range m.Services {
@@ -99,7 +97,7 @@ func (c *localCluster) switchovers(p *probes) {
 	var gaps harness.Series
 	for c.b.Loop() {
 		r := c.settle()
-		time.Sleep(50 * time.Millisecond) // writes before
+		time.Sleep(50 * time.Millisecond) // collect writes before the event
 		p.restart()
 		epoch := r.State.Primary.Epoch
 		var to model.Member
@@ -118,7 +116,7 @@ func (c *localCluster) switchovers(p *probes) {
 			}
 			return sandbox.Settled(c.Doc, c.Doc.Database.Version)(r)
 		})
-		time.Sleep(50 * time.Millisecond) // writes after
+		time.Sleep(50 * time.Millisecond) // collect writes after the event
 		gap, from := p.longest()
 		gaps = append(gaps, gap)
 		if trace {
@@ -128,7 +126,7 @@ func (c *localCluster) switchovers(p *probes) {
 	gaps.Report(c.b, "gap")
 }
 
-// trace shows where the time went: each step against the beginning of the gap.
+// trace logs the time of each step, relative to the start of the gap.
 func (c *localCluster) trace(before, after model.Report, gap time.Duration, from time.Time) {
 	last := uint64(0)
 	for _, st := range before.State.Ledger {
@@ -143,9 +141,9 @@ func (c *localCluster) trace(before, after model.Report, gap time.Duration, from
 	}
 }
 
-// BenchmarkSwitchoverDemodb is the longest time without an acknowledged write
-// around a planned switchover of three demodb instances; a write is acknowledged
-// by the primary and one replica. Run it with -benchtime=20x or more.
+// BenchmarkSwitchoverDemodb measures the write downtime of a switchover among three demodb
+// instances. A write is acknowledged when the primary and one replica have it. Run it with
+// -benchtime=20x or more.
 func BenchmarkSwitchoverDemodb(b *testing.B) {
 	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	var puts []put

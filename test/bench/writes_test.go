@@ -19,33 +19,30 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// writers write to every instance at the same time, each key once, and remember
-// what was acknowledged, where and when: so that what is lost in a failover can
-// be counted, and the longest time without a write is that of the cluster,
-// however a client finds the primary. One goroutine writes to one instance, with
-// a pause, so that six of them do not take the machine from what is measured.
+// writers write unique keys to every instance at once, and record where and when each was
+// acknowledged. That reveals data loss, and write downtime independent of how a client finds the
+// primary. Each instance has one goroutine, which pauses between writes to leave the CPU to the
+// servers.
 type writers struct {
 	kind   string
 	addrs  []string
 	writes []writeFunc // by address
-	counts []int       // of the keys used at each address
+	counts []int       // the number of keys used at each address
 	cancel context.CancelFunc
 	owned  sync.WaitGroup
 
 	mu   sync.Mutex
 	all  []harness.Write
-	last map[string]error // by address, what the last write there came to
+	last map[string]error // the result of the last write, by address
 }
 
 // writeFunc writes a key once and returns nil when that is acknowledged.
 type writeFunc func(ctx context.Context, key string) error
 
-// writePause is the pause after an acknowledged write, and so what a gap is
-// measured to.
+// writePause is the pause after an acknowledged write, and so the resolution of a measured gap.
 const writePause = time.Millisecond
 
-// startWriters writes until stop. The benchmark's own end, which may be that of a part
-// of another, ends it too.
+// startWriters writes until stop is called or the benchmark ends.
 func startWriters(b *testing.B, kind string, addrs []string, open func(addr string) writeFunc) *writers {
 	s := &writers{kind: kind, addrs: addrs, counts: make([]int, len(addrs)), last: map[string]error{}}
 	for _, addr := range addrs {
@@ -92,8 +89,7 @@ func (s *writers) stop() {
 	}
 }
 
-// take returns the writes since it was called last, in the order in which they
-// were acknowledged.
+// take returns the writes since the last call, in the order of their acknowledgement.
 func (s *writers) take() []harness.Write {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +99,7 @@ func (s *writers) take() []harness.Write {
 	return all
 }
 
-// impacts are those of all rounds, of one kind of write.
+// impacts holds the result of each round for one kind of write.
 type impacts []harness.Impact
 
 func (d impacts) gaps() (s harness.Series) {
@@ -127,7 +123,7 @@ func (d impacts) report(b *testing.B, kind string) {
 	}
 }
 
-// demodbWriter writes to demodb, which acknowledges with a replica.
+// demodbWriter writes to demodb, which acknowledges a write once a replica has it.
 func demodbWriter(b *testing.B, addr string) writeFunc {
 	client := demodb.Dial(addr)
 	b.Cleanup(func() { client.Close() })
@@ -138,9 +134,8 @@ func demodbWriter(b *testing.B, addr string) writeFunc {
 	}
 }
 
-// redisWriter writes to Redis, and waits until so many replicas have it. It is
-// no client of a library: those come back to an address that failed only after a
-// while, of their own choice.
+// redisWriter writes to Redis, and waits for the given number of replicas. It uses no client
+// library, because libraries back off before they reconnect to a failed address.
 func redisWriter(replicas int) func(b *testing.B, addr string) writeFunc {
 	return func(b *testing.B, addr string) writeFunc {
 		l := &inlineConn{addr: addr}
@@ -155,7 +150,7 @@ func redisWriter(replicas int) func(b *testing.B, addr string) writeFunc {
 	}
 }
 
-// inlineConn is a connection on which Redis is asked in its simplest form, a line.
+// inlineConn is a connection that sends Redis inline commands.
 type inlineConn struct {
 	addr string
 	conn net.Conn

@@ -117,8 +117,8 @@ func TestRealCluster(t *testing.T) {
 	b.screenshot("live-failover", 0)
 }
 
-// TestReportsFromOlderAgents shows the reports of the last release, which have no event codes and do
-// not say whether writes are available.
+// TestReportsFromOlderAgents shows the reports of the last release, which have no event codes and
+// do not say whether writes are available.
 func TestReportsFromOlderAgents(t *testing.T) {
 	program := os.Getenv("FERRYMAN_RELEASED")
 	if program == "" {

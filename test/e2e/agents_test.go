@@ -23,21 +23,21 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// One cluster lives through what can happen to agents, and through those that
-// do not belong to it.
+// One cluster goes through agent crashes, restarts and disk loss, and refuses agents that must not
+// join.
 func TestAgentRestartsAndRefusedJoins(t *testing.T) {
 	t.Parallel()
 	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n")
 	c.bootstrap(t)
 	runScenarios(t, []scenario{
-		{"an agent that was killed adopts its database", c.readoptAfterAgentKill},
+		{"a killed agent adopts its database", c.readoptAfterAgentKill},
 		{"each agent is restarted once", c.restartAgentsByRollout},
 		{"two agents on one data directory", c.refuseSecondAgent},
-		{"a name that is taken", c.refuseDuplicateName},
+		{"a duplicate node name", c.refuseDuplicateName},
 		{"a node of another cluster", c.refuseForeignNode},
-		{"an older document is replayed", c.refuseOlderGeneration},
-		{"the leader is paused", c.suspendLeader},
-		{"a disk is lost, and peers cannot be reached at first", c.rejoinAfterDiskLoss},
+		{"an older desired state is replayed", c.refuseOlderGeneration},
+		{"the Raft leader is suspended", c.suspendLeader},
+		{"a wiped node cannot reach its peers at first", c.rejoinAfterDiskLoss},
 	}...)
 	c.checkWrites(t)
 }
@@ -49,12 +49,12 @@ func (c *localCluster) readoptAfterAgentKill(t *testing.T) {
 		c.startHost(t, name)
 		r := c.await(t, name+" is back", func(r model.Report) error {
 			if harness.StatusOf(t, r, name).BootID == harness.StatusOf(t, before, name).BootID {
-				return fmt.Errorf("%s has not answered since", name)
+				return fmt.Errorf("%s has not reported since its restart", name)
 			}
 			return c.idle()(r)
 		})
 		if got, want := harness.StartID(t, r, name), harness.StartID(t, before, name); got != want {
-			t.Errorf("the database of %s runs as %s, and before its agent was killed it was %s", name, got, want)
+			t.Errorf("the database on %s has start ID %s, and had %s before its agent was killed", name, got, want)
 		}
 		if r.State.Primary != before.State.Primary {
 			t.Errorf("the primary is %+v, and before it was %+v", r.State.Primary, before.State.Primary)
@@ -63,7 +63,7 @@ func (c *localCluster) readoptAfterAgentKill(t *testing.T) {
 	c.awaitWrites(t)
 }
 
-// restartAgentsByRollout has a rollout restart every agent: once each, and no database.
+// restartAgentsByRollout checks that a rollout restarts each agent once, and no database.
 func (c *localCluster) restartAgentsByRollout(t *testing.T) {
 	before := c.settle(t)
 	begun := func(name string) int {
@@ -81,7 +81,7 @@ func (c *localCluster) restartAgentsByRollout(t *testing.T) {
 			t.Errorf("the agent of %s was restarted %d times, want once\n%s", name, got, harness.EventLog(after))
 		}
 		if got, want := harness.StartID(t, after, name), harness.StartID(t, before, name); got != want {
-			t.Errorf("the database of %s runs as %s, before its agent was restarted it was %s", name, got, want)
+			t.Errorf("the database on %s has start ID %s, and had %s before its agent was restarted", name, got, want)
 		}
 	}
 }
@@ -118,11 +118,11 @@ func (c *localCluster) refuseForeignNode(t *testing.T) {
 	c.checkJoinRefused(t, other, "n9", "certificate")
 }
 
-// startJoiningAgent runs an agent on a host of its own, with a certificate of a stage's
-// CA, which asks a cluster to be let in. It returns what the agent says.
+// startJoiningAgent starts an agent with a certificate from the CA of the given cluster, and points
+// it at c. It returns the agent's output.
 func (c *localCluster) startJoiningAgent(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
 	t.Helper()
-	dir := t.TempDir()
+	dir := shortTempDir(t)
 	peer, database := port.Free(), port.Free()
 	if err := of.Issue(name, filepath.Join(dir, "tls")); err != nil {
 		t.Fatal(err)
@@ -145,8 +145,8 @@ func (c *localCluster) startJoiningAgent(t *testing.T, of *sandbox.Cluster, name
 	return out
 }
 
-// checkJoinRefused has visitors ask the cluster to be let in until no leader was
-// elected meanwhile, which happens by itself, too, where the machine has other work.
+// checkJoinRefused checks that a join is refused without causing a Raft election. It retries,
+// because a busy machine also causes elections.
 func (c *localCluster) checkJoinRefused(t *testing.T, of *sandbox.Cluster, name, why string) {
 	t.Helper()
 	for range 5 {
@@ -155,22 +155,22 @@ func (c *localCluster) checkJoinRefused(t *testing.T, of *sandbox.Cluster, name,
 			return
 		}
 	}
-	t.Error("with each visitor there was an election")
+	t.Error("every attempt to join coincided with a Raft election")
 }
 
-// awaitJoinRefusal waits until the visitor says why it is not let in, and sees
-// that the cluster took no notice.
+// awaitJoinRefusal waits until the joining agent logs why it was refused, and checks that the
+// cluster has not changed.
 func (c *localCluster) awaitJoinRefusal(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
 	t.Helper()
-	harness.Fast.Until(t, "the visitor says why it is not let in", func() error {
+	harness.Fast.Until(t, "the joining agent logs why it was refused", func() error {
 		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
-			return fmt.Errorf("it says: %s", text)
+			return fmt.Errorf("its output is: %s", text)
 		}
 		return nil
 	})
 	after = c.settle(t)
 	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || len(after.State.Members) != len(before.State.Members) {
-		t.Errorf("the cluster took notice: members %v, before %v; steps %q\n%s", harness.Names(after), harness.Names(before), steps, harness.EventLog(after))
+		t.Errorf("the refused join changed the cluster: members %v, before %v; steps %q\n%s", harness.Names(after), harness.Names(before), steps, harness.EventLog(after))
 	}
 	for id, m := range before.State.Members {
 		if after.State.Members[id].Address != m.Address {
@@ -180,7 +180,7 @@ func (c *localCluster) awaitJoinRefusal(t *testing.T, before model.Report, out *
 	return after
 }
 
-// output is what a process says.
+// output collects the output of a process. It is safe for concurrent use.
 type output struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -198,20 +198,20 @@ func (o *output) String() string {
 	return o.b.String()
 }
 
-// rejoinAfterDiskLoss takes a host's disk away. Its agent founds no cluster of its own
-// while it reaches nobody, and joins as a new node once it does.
+// rejoinAfterDiskLoss wipes a host's disk. The agent must not bootstrap a new cluster while its
+// peers are unreachable, and must join as a new node once it reaches them.
 func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 	before := c.settle(t)
 	var wiped model.Member
 	for id, m := range before.State.Members {
-		// The first host is the one that founded the cluster, if it may be wiped.
+		// Prefer the bootstrap node, unless it is the primary.
 		if id != before.State.Primary.Node && (wiped.ID == "" || m.Joined.Before(wiped.Joined)) {
 			wiped = m
 		}
 	}
 	c.killHost(t, wiped.Name)
 	dir := c.hostDir(wiped.Name)
-	for _, lost := range []string{"data", "db", "tls/members.json"} { // the last says where the others are
+	for _, lost := range []string{"data", "db", "tls/members.json"} { // members.json lists the peers
 		if err := os.RemoveAll(filepath.Join(dir, lost)); err != nil {
 			t.Fatal(err)
 		}
@@ -219,7 +219,7 @@ func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 	g := newGate(t, before.State.Members[before.State.Primary.Node].Address)
 	drops := filepath.Join(dir, sandbox.DropInDir)
 	own := harness.ReadFile(t, filepath.Join(drops, "test.yaml"))
-	if err := os.Remove(drops); err != nil { // the link to what all hosts have
+	if err := os.Remove(drops); err != nil { // a symlink to the shared drop-ins
 		t.Fatal(err)
 	}
 	if err := os.MkdirAll(drops, 0o700); err != nil {
@@ -229,18 +229,18 @@ func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.startHost(t, wiped.Name)
-	harness.Fast.Until(t, "the wiped node knocks, and reaches nobody", func() error {
+	harness.Fast.Until(t, "the wiped node tries to reach its peers", func() error {
 		if g.connections.Load() < 3 {
-			return fmt.Errorf("it knocked %d times", g.connections.Load())
+			return fmt.Errorf("it has made %d connections", g.connections.Load())
 		}
 		_, err := c.localReport(t.Context(), wiped.Name)
 		return err
 	})
 	if l, err := c.localReport(t.Context(), wiped.Name); err != nil || l.State.Cluster != "" || l.Leader.ID != "" || l.Status.Applied != 0 {
-		t.Errorf("while it reaches nobody it has cluster %q, leader %q, and applied %d entries (%v)", l.State.Cluster, l.Leader.ID, l.Status.Applied, err)
+		t.Errorf("without reaching a peer, the wiped node has cluster %q, leader %q, and has applied %d entries (%v)", l.State.Cluster, l.Leader.ID, l.Status.Applied, err)
 	}
 	g.open.Store(true)
-	after := c.await(t, "the wiped node is a new one", func(r model.Report) error {
+	after := c.await(t, "the wiped node joins with a new ID", func(r model.Report) error {
 		if m, ok := r.State.Member(wiped.Name); !ok || m.ID == wiped.ID {
 			return errors.New("it has not joined")
 		}
@@ -252,8 +252,7 @@ func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 	c.awaitWrites(t)
 }
 
-// gate is a place in the network that leads to a peer once it is open; before,
-// it ends each connection.
+// gate is a TCP proxy that closes every connection until it is opened.
 type gate struct {
 	ln          net.Listener
 	open        atomic.Bool
@@ -291,7 +290,7 @@ func newGate(t *testing.T, to string) *gate {
 
 func (g *gate) address() string { return g.ln.Addr().String() }
 
-// forward passes bytes both ways until the test or either end is over.
+// forward copies bytes in both directions until either side closes or the test ends.
 func forward(t *testing.T, in net.Conn, to string) {
 	defer in.Close()
 	out, err := net.Dial("tcp", to)

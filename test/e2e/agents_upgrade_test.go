@@ -16,7 +16,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// offerAgent makes a release of the agent known to the document.
+// offerAgent adds an agent release to the desired state.
 func (c *localCluster) offerAgent(t *testing.T, version, program string) {
 	t.Helper()
 	name := sandbox.ArchiveName(model.AgentEngine, version)
@@ -28,21 +28,21 @@ func (c *localCluster) offerAgent(t *testing.T, version, program string) {
 	c.Doc.Releases[model.ReleaseKey(model.AgentEngine, version)] = model.Release{Archive: &a}
 }
 
-// What hosts have installed, and the release that they are carried to.
+// The agent version that is installed on the hosts, and the version to upgrade to.
 const installedAgent, nextAgent = "0.1.0", "0.2.0"
 
-// startWithInstalledAgent is a cluster under automatic failover whose hosts have a released agent
-// installed.
+// startWithInstalledAgent starts a cluster with automatic failover whose agents are a release
+// build.
 func startWithInstalledAgent(t *testing.T) (*localCluster, model.Report) {
 	t.Helper()
 	c := newClusterWithAgent(t, smallDemo{}, harness.BuildAgent(t, installedAgent), keepLostHosts)
-	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std()) // long enough for a busy machine
 	c.bootstrap(t)
 	return c, c.settle(t)
 }
 
-// Agents carry themselves to another version and back while a client writes, a
-// new host is carried before it has a vote, and no database is started anew.
+// Agents upgrade and downgrade themselves under writes without restarting any database. A new host
+// is upgraded before it becomes a voter.
 func TestAgentsUpgradeThemselves(t *testing.T) {
 	t.Parallel()
 	c, before := startWithInstalledAgent(t)
@@ -60,22 +60,22 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 		for _, name := range harness.Names(r) {
 			s := harness.StatusOf(t, r, name)
 			if s.Agent.Version != version || (s.Release == "") != (to == "") || s.PutBack != nil {
-				t.Errorf("%s runs agent %s of release %q, put back %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
+				t.Errorf("%s runs agent %s of release %q, rolled back: %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
 			}
 			if name := filepath.Join(c.hostDir(name), "data", "releases", "releases", model.AgentEngine, "trial.json"); harness.Exists(name) {
-				harness.Fast.Until(t, "the trial is over", func() error {
+				harness.Fast.Until(t, "the upgrade is confirmed", func() error {
 					if harness.Exists(name) {
-						return fmt.Errorf("%s is there", name)
+						return fmt.Errorf("%s still exists", name)
 					}
 					return nil
 				})
 			}
 		}
 		if after := c.startCounts(t, harness.Names(before)); fmt.Sprint(after) != fmt.Sprint(starts) {
-			t.Errorf("databases were started %v times, before the agents were carried %v", after, starts)
+			t.Errorf("the databases' start counts are %v, and were %v before the agent upgrade", after, starts)
 		}
 		if r.State.Primary.Epoch != before.State.Primary.Epoch {
-			t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+			t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 		}
 		return r
 	}
@@ -93,8 +93,8 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// Agents of two releases, of which one knows a newer format of the replicated
-// state, work together, whichever leads: the format rises when all know it.
+// Agents that support different state formats work together under any leader. The format is raised
+// only when all of them support the newer one.
 func TestStateFormatIsRaisedAfterLastAgentUpgrade(t *testing.T) {
 	t.Parallel()
 	c, before := startWithInstalledAgent(t)
@@ -105,7 +105,7 @@ func TestStateFormatIsRaisedAfterLastAgentUpgrade(t *testing.T) {
 	r := c.awaitWith(t, harness.Fast, "the state format is raised", harness.FormatIs(state.Format+1))
 	at := slices.IndexFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventFormatRaised })
 	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e model.Event) bool { return e.Kind == "passage" }) {
-		t.Errorf("it rose before all agents were carried:\n%s", harness.EventLog(r))
+		t.Errorf("the state format was raised before all agents were upgraded:\n%s", harness.EventLog(r))
 	}
 
 	for _, name := range harness.Names(r) {
@@ -114,7 +114,7 @@ func TestStateFormatIsRaisedAfterLastAgentUpgrade(t *testing.T) {
 		}
 	}
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	c.checkWrites(t)
 }

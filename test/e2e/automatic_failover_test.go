@@ -11,13 +11,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// keepLostHosts is for hosts that come back: they are not replaced meanwhile.
+// keepLostHosts configures the agents not to replace a lost host, because the test restarts it.
 const keepLostHosts = "cluster: {dead_after: 10m}\n"
 
-// failoverArmed is content when all is quiet and the loss of the primary's host would
-// be answered: failover is automatic in force under the lease that the document
-// says, every write has as many copies as it should, the history that all write
-// is committed, and Raft's leader is elsewhere.
+// failoverArmed requires an idle cluster in which automatic failover is active, with the configured
+// lease and number of synchronous replicas.
 func (c *localCluster) failoverArmed() harness.Condition {
 	copies := 0
 	if c.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() {
@@ -29,14 +27,14 @@ func (c *localCluster) failoverArmed() harness.Condition {
 	return harness.FailoverArmed(c.idle(), c.Doc.Database.Failover.LeaseTTL, copies)
 }
 
-// failoverReady is content when, on top of that, no longer lease of before can run any
-// more: the answer would come at once.
+// failoverReady is like failoverArmed, and also requires that any earlier, longer lease has
+// expired.
 func (c *localCluster) failoverReady() harness.Condition {
 	return harness.FailoverReady(c.failoverArmed())
 }
 
-// startRecorded forms a cluster whose primary is replaced by itself, and has every
-// instance written to.
+// startRecorded starts a cluster with automatic failover, and a recorder that writes to every
+// instance.
 func startRecorded(t *testing.T, configuration string) (*localCluster, *harness.Recorder) {
 	t.Helper()
 	return startRecordedWith(t, smallDemo{}, model.DefaultLeaseTTL.Std(), configuration, openDemodb)
@@ -47,7 +45,8 @@ func startRecordedWith(t *testing.T, eng sandbox.Engine, lease time.Duration, co
 	return startRecordedAtLeast(t, harness.Acknowledged, eng, lease, configuration, open)
 }
 
-// startRecordedAtLeast counts what is at least that as written.
+// startRecordedAtLeast is like startRecordedWith. Writes count as successful if their outcome is
+// least or better.
 func startRecordedAtLeast(t *testing.T, least harness.Outcome, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*localCluster, *harness.Recorder) {
 	t.Helper()
 	c := newCluster(t, eng, configuration)
@@ -61,24 +60,24 @@ func startRecordedAtLeast(t *testing.T, least harness.Outcome, eng sandbox.Engin
 func (c *localCluster) awaitFailoverReady(t *testing.T) model.Report {
 	t.Helper()
 	guarded := c.failoverReady()
-	return c.await(t, "guarded", func(r model.Report) error {
+	return c.await(t, "automatic failover is ready", func(r model.Report) error {
 		return errors.Join(c.confirmFailover(t, r), guarded(r))
 	})
 }
 
-// confirmFailover says the person's word where the cluster asks for it: on a machine that
-// is busy with other things a lease runs out now and then, too.
+// confirmFailover confirms a failover if the cluster has reached its failover limit. On a busy
+// machine, spurious lease expiries count towards that limit.
 func (c *localCluster) confirmFailover(t *testing.T, r model.Report) error {
 	if !hasWait(r, model.RulePrimary, "flapping") {
 		return nil
 	}
 	c.confirmations++
 	err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
-	return errors.Join(errors.New("a person was asked"), err)
+	return errors.Join(errors.New("the failover needed an operator's confirmation"), err)
 }
 
-// awaitNewPrimary waits for a primary of a later epoch that takes writes, and says
-// the person's word where the cluster asks for it.
+// awaitNewPrimary waits until the primary of a later epoch accepts writes. It confirms the failover
+// if necessary, and reports whether it did.
 func (c *localCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) (after model.Report, confirmed bool) {
 	t.Helper()
 	after = c.await(t, "another primary", func(r model.Report) error {
@@ -87,12 +86,12 @@ func (c *localCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, befo
 		}
 		err := c.confirmFailover(t, r)
 		confirmed = confirmed || err != nil
-		return errors.Join(errors.New("the primary is still that of before"), err)
+		return errors.Join(errors.New("the primary has not changed"), err)
 	})
 	return after, confirmed
 }
 
-// hasWait tells that a rule of the plan waits with this code.
+// hasWait reports whether a planner rule is waiting with this code.
 func hasWait(r model.Report, rule model.Rule, code string) bool {
 	return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Rule == rule && w.Code == code })
 }

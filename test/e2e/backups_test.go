@@ -67,7 +67,8 @@ func (c *localCluster) setID(t *testing.T, id string) {
 	}
 }
 
-// awaitTrue waits until done reports true. It allows further failovers if the cluster asks.
+// awaitTrue waits up to longWait until done returns true. Meanwhile it confirms failovers beyond
+// the limit.
 func (c *localCluster) awaitTrue(t *testing.T, what string, done func(model.Report) bool) model.Report {
 	t.Helper()
 	return c.awaitWith(t, longWait, what, func(r model.Report) error {
@@ -128,7 +129,8 @@ func (c *localCluster) backUp(t *testing.T, value string) model.RestoreTarget {
 	return model.RestoreTarget{Backup: c.request(t, model.RequestBackup, model.OpBackupCreate).State.Backups.Catalog.Newest().ID}
 }
 
-// holdAt calls begin and returns when a step of op has started and is held up, until release.
+// holdAt calls begin, and returns when a step of op is blocked at its breakpoint. release unblocks
+// it.
 func (c *localCluster) holdAt(t *testing.T, op model.Op, begin func()) (r model.Report, held model.Step, release func()) {
 	t.Helper()
 	file := breakpointFile(c.Cluster.Dir, op)
@@ -163,7 +165,7 @@ func (c *localCluster) awaitWork(t *testing.T, host string, step uint64) {
 		if p := local.Status.Backup; p != nil && p.Step == step && p.Work.Done > 0 {
 			return nil
 		}
-		return errors.New("it has not yet")
+		return errors.New("the step has reported no progress")
 	})
 }
 
@@ -283,8 +285,8 @@ func (c *localCluster) awaitRestore(t *testing.T, after uint64) *model.Restore {
 	}).State.Restore
 }
 
-// checkPreserved fails unless every node has preserved data since the given time. It then removes
-// them.
+// checkPreserved fails the test unless every node has a data directory that was preserved after
+// since. It then removes the preserved directories.
 func (c *localCluster) checkPreserved(t *testing.T, since time.Time) {
 	t.Helper()
 	r := c.await(t, "every node reports its preserved data", func(r model.Report) error {
@@ -323,7 +325,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 			c.put(t, "kept")
 			before := c.awaitFailoverReady(t)
 			_, _, release := c.holdAt(t, op, c.restoreTo(t, target))
-			c.put(t, "kept during "+string(op)) // the fence is held up too
+			c.put(t, "kept during "+string(op)) // the fence is still blocked
 			c.submit(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
 			release()
 			c.awaitTrue(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })

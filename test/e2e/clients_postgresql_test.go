@@ -27,8 +27,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// ownAddresses gives each host an address of loopback that is its own, where all have the same
-// ports.
+// ownAddresses gives each host its own loopback address, so that all can use the same ports.
 type ownAddresses struct{}
 
 func (ownAddresses) of(name string) string {
@@ -44,7 +43,8 @@ func (o ownAddresses) Enter(name string) []string {
 	return []string{"env", "FERRYMAN_DATABASE_HEALTH_LISTEN=" + o.of(name) + ":8008"}
 }
 
-// example is a file of configs/postgresql for the hosts of the test, in which more is replaced.
+// example copies a file from configs/postgresql, substitutes the test's hosts and the given pairs
+// of strings, and returns the path of the copy.
 func (o ownAddresses) example(t *testing.T, name string, replace ...string) string {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("..", "..", "configs", "postgresql", name))
@@ -79,7 +79,7 @@ func startProgram(t *testing.T, program string, args ...string) {
 	})
 }
 
-// psql asks as a person does, by a service of the example.
+// psql runs a query through a service that the given pg_service.conf defines.
 func psql(ctx context.Context, services, service, query string) (string, error) {
 	cmd := exec.CommandContext(ctx, "psql", "-XAtq", "service="+service, "-c", query)
 	cmd.Env = append(os.Environ(), "PGSERVICEFILE="+services, "PGUSER=postgres", "PGPASSWORD="+sandbox.PostgresPassword)
@@ -90,8 +90,8 @@ func psql(ctx context.Context, services, service, query string) (string, error) 
 	return strings.TrimSpace(string(out)), nil
 }
 
-// Applications reach the primary of a PostgreSQL cluster by the examples that we ship, and write
-// again after it has moved; and every node says of the cluster what Patroni's users read.
+// Clients that use the shipped example configurations reach the primary, also after a switchover.
+// Every node serves the Patroni-compatible REST API.
 func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	if os.Getuid() == 0 {
 		t.Skip("PostgreSQL does not run as root: go test -exec scripts/lab/as-nobody; scripts/lab/test runs this")
@@ -115,7 +115,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 		}
 	}
 	c.bootstrap(t)
-	own := hosts.of("n0") // of what stands before the cluster
+	own := hosts.of("n0") // for HAProxy and PgBouncer
 	services := hosts.example(t, "pg_service.conf")
 	proxy := hosts.example(t, "haproxy.cfg", "127.0.0.1:", own+":")
 	users := filepath.Join(t.TempDir(), "userlist.txt")
@@ -171,7 +171,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 		}
 		c.await(t, "another primary", func(r model.Report) error {
 			if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
-				return errors.New("it is the one of before")
+				return errors.New("the primary has not changed")
 			}
 			return nil
 		})
@@ -180,7 +180,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	c.checkPatroniAPI(t, hosts, c.settle(t))
 }
 
-// withDefaultDatabase is the example for a database that is always there.
+// withDefaultDatabase returns a copy of a service file that connects to the database postgres.
 func withDefaultDatabase(t *testing.T, services string) string {
 	t.Helper()
 	raw, err := os.ReadFile(services)
@@ -204,12 +204,12 @@ func checkIsReplica(ctx context.Context, conninfo string) error {
 	defer conn.Close(ctx)
 	results, err := conn.Exec(ctx, "select pg_is_in_recovery()").ReadAll()
 	if err == nil && string(results[0].Rows[0][0]) != "t" {
-		err = errors.New("it is the primary")
+		err = errors.New("connected to the primary")
 	}
 	return err
 }
 
-// checkPatroniAPI compares what every node answers to Patroni's questions with what the agents report.
+// checkPatroniAPI compares each node's Patroni-compatible API with the cluster's report.
 func (c *localCluster) checkPatroniAPI(t *testing.T, hosts ownAddresses, r model.Report) {
 	t.Helper()
 	ask := func(host, path string, into any) (int, error) {
@@ -230,7 +230,7 @@ func (c *localCluster) checkPatroniAPI(t *testing.T, hosts ownAddresses, r model
 		if host == primary {
 			role, path = "primary", "/primary"
 		}
-		harness.Fast.Until(t, host+" answers as Patroni does", func() error {
+		harness.Fast.Until(t, host+" serves the Patroni API", func() error {
 			var own struct {
 				Role, State string
 				Timeline    int
@@ -257,11 +257,11 @@ func (c *localCluster) checkPatroniAPI(t *testing.T, hosts ownAddresses, r model
 					is, state = "leader", "running"
 				}
 				if m.Role != is || m.State != state || m.Timeline != own.Timeline || (m.Lag == nil) != (m.Name == primary) {
-					return fmt.Errorf("/cluster says of %s: %+v; want %s, %s, timeline %d", m.Name, m, is, state, own.Timeline)
+					return fmt.Errorf("/cluster reports for %s: %+v; want %s, %s, timeline %d", m.Name, m, is, state, own.Timeline)
 				}
 			}
 			if code, err := ask(host, "/history", &history); err != nil || code != 200 || len(history) != own.Timeline-1 {
-				return fmt.Errorf("/history: got %d %v, %w; want what came before timeline %d", code, history, err, own.Timeline)
+				return fmt.Errorf("/history: got %d %v, %w; want the timelines before %d", code, history, err, own.Timeline)
 			}
 			if code, err := ask(host, "/liveness", nil); err != nil || code != 200 {
 				return fmt.Errorf("/liveness: got %d, %w", code, err)

@@ -24,13 +24,13 @@ import (
 )
 
 const (
-	// sentinelPort is where each host answers as a Sentinel does.
+	// sentinelPort is the port of each agent's Sentinel-compatible API.
 	sentinelPort = "26379"
 	masterName   = "mymaster"
-	debianPython = "/usr/bin/python3" // the one that finds Debian's packages
+	debianPython = "/usr/bin/python3" // can import Debian's packages
 )
 
-// startApplications are one of each library, which write until the test ends.
+// startApplications starts one client for each Redis library. They write until the test ends.
 func startApplications(t *testing.T, sentinels []string) (all []*harness.Application) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
@@ -69,8 +69,8 @@ func startApplications(t *testing.T, sentinels []string) (all []*harness.Applica
 	return all
 }
 
-// writeWithRedisCLI is what a script does: it asks one Sentinel after the other, and writes
-// where the first that knows sends it.
+// writeWithRedisCLI asks each Sentinel in turn for the primary, and writes to the first address
+// that it gets.
 func writeWithRedisCLI(ctx context.Context, sentinels []string) error {
 	var silent []error
 	for _, s := range sentinels {
@@ -80,7 +80,7 @@ func writeWithRedisCLI(ctx context.Context, sentinels []string) error {
 		cancel()
 		at := strings.Fields(string(out))
 		if err != nil || len(at) != 2 {
-			silent = append(silent, fmt.Errorf("%s says %q, %w", s, at, err))
+			silent = append(silent, fmt.Errorf("%s returned %q, %w", s, at, err))
 			continue
 		}
 		cmd := exec.CommandContext(ctx, "redis-cli", "-h", at[0], "-p", at[1], "-e", "set", "redis-cli", "1")
@@ -93,7 +93,7 @@ func writeWithRedisCLI(ctx context.Context, sentinels []string) error {
 	return errors.Join(silent...)
 }
 
-// requireClientLibraries skips a test where one of them is missing.
+// requireClientLibraries skips the test if a client program or library is missing.
 func requireClientLibraries(t *testing.T) {
 	t.Helper()
 	for _, c := range [][]string{{"redis-cli", "--version"}, {"redis-sentinel", "--version"}, {"haproxy", "-v"}, {debianPython, "-c", "import redis.sentinel"}, {"node", "-e", `require("ioredis")`}} {
@@ -103,15 +103,14 @@ func requireClientLibraries(t *testing.T) {
 	}
 }
 
-// Applications that ask a Redis Sentinel for the primary change nothing but its
-// addresses, and write again after whatever happens to it; so do those that go through
-// HAProxy with the configuration that we ship. In the lab's whole set a real Sentinel
-// meets with the same at the same time, with clients of its own.
+// Sentinel clients, and clients behind the shipped HAProxy configuration, resume writing after a
+// switchover, a partition and a host loss. With FERRYMAN_LONG, a real Redis Sentinel cluster goes
+// through the same events for comparison.
 func TestRedisClientsFindThePrimary(t *testing.T) {
 	l := newLAN(t)
 	requireClientLibraries(t)
 	var real *sentinelCluster
-	if harness.Long(t, "beside Redis Sentinel") {
+	if harness.Long(t, "comparison with Redis Sentinel") {
 		real = newSentinelCluster(t, l)
 	}
 	file := filepath.Join(t.TempDir(), "password")
@@ -144,10 +143,10 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, func(t *testing.T, _ string) { real.failover(t) }},
-		{"the primary is cut off from the others, and not from clients", func(t *testing.T, before model.Report) {
+		{"the primary is partitioned from its peers but not from clients", func(t *testing.T, before model.Report) {
 			l.cut(t, between(harness.PrimaryHost(before), harness.Replicas(before)...))
 		}, func(t *testing.T, primary string) { l.cut(t, between(primary, real.others(primary)...)) }},
-		{"the host of the primary is lost", func(t *testing.T, before model.Report) { l.plug(t, harness.PrimaryHost(before), false) },
+		{"the primary's host is lost", func(t *testing.T, before model.Report) { l.plug(t, harness.PrimaryHost(before), false) },
 			func(t *testing.T, primary string) { l.plug(t, primary, false) }},
 	} {
 		ok := t.Run(e.name, func(t *testing.T) {
@@ -165,25 +164,25 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 			e.strike(t, before)
 			c.await(t, "another primary", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
-					return errors.New("it is the one of before")
+					return errors.New("the primary has not changed")
 				}
 				return nil
 			})
-			// Some stay with a primary that is cut off and answers them, until it is back.
+			// Some clients stay connected to a partitioned primary until the partition heals.
 			for end := time.Now().Add(15 * time.Second); time.Now().Before(end) && !allWroteSince(ours, time.Now().Add(-time.Second)); {
 				time.Sleep(50 * time.Millisecond)
 			}
 			if real != nil {
-				harness.Fast.Until(t, "Sentinel names another", func() error {
+				harness.Fast.Until(t, "Sentinel reports a new primary", func() error {
 					if now := real.primary(t); now == "" || now == old {
-						return errors.New("it does not")
+						return errors.New("the condition does not hold yet")
 					}
 					return nil
 				})
 			}
 			l.heal(t)
-			harness.AwaitWrites(t, "no write", began, ours)
-			harness.AwaitWrites(t, "no write with Redis Sentinel", began, theirs)
+			harness.AwaitWrites(t, "write downtime", began, ours)
+			harness.AwaitWrites(t, "write downtime with Redis Sentinel", began, theirs)
 		})
 		if !ok {
 			return
@@ -191,7 +190,7 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 	}
 }
 
-// allWroteSince tells whether each has written since then.
+// allWroteSince reports whether every application has written since the given time.
 func allWroteSince(all []*harness.Application, since time.Time) bool {
 	return !slices.ContainsFunc(all, func(a *harness.Application) bool {
 		n, _, _ := a.Since(since)
@@ -199,7 +198,8 @@ func allWroteSince(all []*harness.Application, since time.Time) bool {
 	})
 }
 
-// startHAProxyClient writes to one address, with the configuration that we ship.
+// startHAProxyClient starts HAProxy with the shipped configuration, and a client that writes
+// through it.
 func startHAProxyClient(t *testing.T, l lan) *harness.Application {
 	t.Helper()
 	raw, err := os.ReadFile("../../configs/haproxy.cfg")

@@ -21,17 +21,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// localCluster is a cluster of real processes, with a client that writes, for a test
-// and its subtests.
+// localCluster is the fixture of the end-to-end tests: a cluster of local processes, with a client
+// that writes to it.
 type localCluster struct {
 	*sandbox.Session
 	wait          harness.Wait         // used by await
-	failover      model.FailoverPolicy // manual, unless a test says otherwise before it opens
-	confirmations int                  // how often the cluster was seen to ask for a person's word
+	failover      model.FailoverPolicy // manual, unless set before bootstrap
+	confirmations int                  // calls of confirmFailover that confirmed
 }
 
-// smallDemo is demodb in small archives: their program only calls this binary. It
-// has more versions than the demo plays.
+// smallDemo is demodb with more versions and smaller tarballs, which hold only a script that runs
+// the test binary.
 type smallDemo struct{ sandbox.DemoEngine }
 
 const smallDemoUpgrades = 9
@@ -56,8 +56,8 @@ func (e smallDemo) Prepare(ctx context.Context, dir, program string) error {
 	return e.DemoEngine.Prepare(ctx, dir, script)
 }
 
-// newDemoCluster sets a stage on which nothing runs yet. Every host takes the
-// configuration on top of its own.
+// newDemoCluster prepares a demodb cluster without starting it. configuration is added to every
+// agent's configuration.
 func newDemoCluster(t *testing.T, configuration string) *localCluster {
 	t.Helper()
 	return newCluster(t, smallDemo{}, configuration)
@@ -72,7 +72,7 @@ func newCluster(t *testing.T, eng sandbox.Engine, configuration string) *localCl
 	return newClusterWithAgent(t, eng, program, configuration)
 }
 
-// newClusterWithAgent has another program than this one on every host.
+// newClusterWithAgent is like newCluster, but runs program as the agent instead of the test binary.
 func newClusterWithAgent(t *testing.T, eng sandbox.Engine, program, configuration string) *localCluster {
 	t.Helper()
 	st, err := sandbox.New(t.Context(), eng, program)
@@ -99,8 +99,8 @@ func newClusterWithAgent(t *testing.T, eng sandbox.Engine, program, configuratio
 	return c
 }
 
-// checkLogs looks for what no process may say, and after a failure shows what each
-// host said last.
+// checkLogs fails the test if a log shows a panic or a data race. After a failure, it prints the
+// end of each log.
 func (c *localCluster) checkLogs(t *testing.T) {
 	t.Helper()
 	logs, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "agent.log"))
@@ -118,8 +118,7 @@ func (c *localCluster) checkLogs(t *testing.T) {
 	}
 }
 
-// bootstrap forms a cluster of three that the reference api-server serves, and
-// begins to write.
+// bootstrap starts the api-server, waits for a three-node cluster, and starts the writer.
 func (c *localCluster) bootstrap(t *testing.T) {
 	t.Helper()
 	c.serve(t)
@@ -144,7 +143,7 @@ func (c *localCluster) serve(t *testing.T) {
 	}
 }
 
-// publish publishes the document.
+// publish publishes c.Doc as the next generation of the desired state.
 func (c *localCluster) publish(t *testing.T) {
 	t.Helper()
 	if err := c.Publish(); err != nil {
@@ -152,7 +151,7 @@ func (c *localCluster) publish(t *testing.T) {
 	}
 }
 
-// setVersion makes one of the engine's versions the desired one.
+// setVersion sets the database version in c.Doc and adds its release.
 func (c *localCluster) setVersion(t *testing.T, version string) {
 	t.Helper()
 	name := sandbox.ArchiveName(c.Cluster.Engine.Name(), version)
@@ -193,18 +192,17 @@ func (c *localCluster) observe(ctx context.Context) (r model.Report, err error) 
 	return r, err
 }
 
-// settle waits until the cluster is what the document says and has caught up,
-// and nothing is under way.
+// settle waits until the cluster matches the desired state and no operation is in progress.
 func (c *localCluster) settle(t *testing.T) model.Report {
 	t.Helper()
-	return c.await(t, "settle", c.idle())
+	return c.await(t, "the cluster is idle", c.idle())
 }
 
 func (c *localCluster) idle() harness.Condition {
 	return harness.Idle(c.Doc, c.Doc.Database.Version)
 }
 
-// awaitWrites waits until the client was acknowledged some more writes.
+// awaitWrites waits for 20 more acknowledged writes.
 func (c *localCluster) awaitWrites(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
@@ -214,7 +212,7 @@ func (c *localCluster) awaitWrites(t *testing.T) {
 	}
 }
 
-// checkWrites ends the client and reads all back that it was acknowledged.
+// checkWrites stops the writer and checks that no acknowledged write was lost.
 func (c *localCluster) checkWrites(t *testing.T) {
 	t.Helper()
 	c.settle(t)
@@ -227,9 +225,8 @@ func (c *localCluster) checkWrites(t *testing.T) {
 	}
 }
 
-// stepsSince says which steps came after one: "start on n1". Left out is that Raft's
-// leader moves away from the primary, as another is elected now and then where
-// the machine has other work.
+// stepsSince lists the steps after the given one, such as "start on n1". It omits transfers of Raft
+// leadership, which follow the spurious elections of a busy machine.
 func stepsSince(r model.Report, since uint64) (steps []string) {
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Op != model.OpTransfer {
@@ -239,8 +236,7 @@ func stepsSince(r model.Report, since uint64) (steps []string) {
 	return steps
 }
 
-// startCounts counts how often each host's database was started, by what it says
-// itself.
+// startCounts returns how often each host's database was started, according to its log.
 func (c *localCluster) startCounts(t *testing.T, hosts []string) map[string]int {
 	t.Helper()
 	out := map[string]int{}
@@ -258,7 +254,7 @@ func (c *localCluster) hostDir(name string) string {
 	return filepath.Join(c.Cluster.Dir, "hosts", name)
 }
 
-// localReport is what the node of a host knows by itself.
+// localReport returns one agent's own view, which needs no Raft leader.
 func (c *localCluster) localReport(ctx context.Context, name string) (rpc.LocalReport, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -282,14 +278,14 @@ func (c *localCluster) signal(t *testing.T, name string, sig syscall.Signal) {
 	}
 }
 
-// killAgent ends the agent of a host as a crash does; its database goes on.
+// killAgent kills a host's agent with SIGKILL. The database keeps running.
 func (c *localCluster) killAgent(t *testing.T, name string) {
 	t.Helper()
 	c.signal(t, name, syscall.SIGKILL)
 	c.awaitAgentExit(t, name)
 }
 
-// stopAgent has the agent of a host stop, as a person does there.
+// stopAgent stops a host's agent gracefully, through its control socket.
 func (c *localCluster) stopAgent(t *testing.T, name string) {
 	t.Helper()
 	client, err := rpc.DialControl(c.Cluster.Socket(name))
@@ -301,7 +297,7 @@ func (c *localCluster) stopAgent(t *testing.T, name string) {
 	}
 }
 
-// killHost ends a host with all that runs on it.
+// killHost kills all processes of a host.
 func (c *localCluster) killHost(t *testing.T, name string) {
 	t.Helper()
 	if err := c.Cluster.Processes().Kill(t.Context(), name); err != nil {
@@ -309,7 +305,7 @@ func (c *localCluster) killHost(t *testing.T, name string) {
 	}
 }
 
-// startHost starts the agent of a host that ended, on the disk that is there.
+// startHost starts the agent of a stopped host, with its existing data.
 func (c *localCluster) startHost(t *testing.T, name string) {
 	t.Helper()
 	peer, err := os.ReadFile(filepath.Join(c.hostDir(name), "address"))

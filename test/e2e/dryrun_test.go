@@ -41,7 +41,8 @@ func (c *localCluster) writeNextDocument(t *testing.T, change func(*model.Docume
 	return path
 }
 
-// Dry runs and `restart` find what only the databases' hosts know, and stop nothing.
+// Dry runs and `restart` report problems that are visible only on the database hosts, and stop no
+// process.
 func TestRedisDryRunsReportBlockers(t *testing.T) {
 	t.Parallel()
 	const refused = 4

@@ -30,8 +30,8 @@ func realPostgreSQL(t *testing.T) sandbox.Engine {
 	return eng
 }
 
-// One word of the document says whether writes wait for a replica that is not there, and what is
-// acknowledged survives its primary.
+// database.durability decides whether commits wait for a missing replica. Acknowledged writes
+// survive the loss of the primary.
 func TestPostgreSQLDurabilityModes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
@@ -44,7 +44,7 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	}
 	holds := func(want int) model.Report {
 		t.Helper()
-		return c.await(t, fmt.Sprintf("%d others hold each write", want), func(r model.Report) error {
+		return c.await(t, fmt.Sprintf("%d synchronous replicas", want), func(r model.Report) error {
 			if got := r.State.Primary.SyncReplicas; got != want {
 				return fmt.Errorf("it is %d", got)
 			}
@@ -53,9 +53,9 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	}
 	awaitWaitCode := func(code string) {
 		t.Helper()
-		c.await(t, "the status says "+code, func(r model.Report) error {
+		c.await(t, "the planner waits with code "+code, func(r model.Report) error {
 			if !hasWait(r, model.RulePrimary, code) {
-				return errors.New("it does not")
+				return errors.New("the condition does not hold yet")
 			}
 			return nil
 		})
@@ -68,7 +68,7 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if c.Writes(ctx, 1) == nil {
-		t.Error("a write was acknowledged that two replicas cannot hold")
+		t.Error("a write was acknowledged although only one of two synchronous replicas was up")
 	}
 	setDurability(model.DurabilityPreferred, 2)
 	holds(1)

@@ -14,7 +14,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// lightLoad leaves the cores to the servers.
+// lightLoad leaves most of the CPU to the servers.
 var lightLoad = harness.Load{Writers: 1, Interval: 20 * time.Millisecond, Reports: 500 * time.Millisecond}
 
 func TestRedisLifecycle(t *testing.T) {
@@ -67,7 +67,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	d.run(t, "failover", func(t *testing.T) { d.losePrimaryHost(t) })
 	d.run(t, "partition", func(t *testing.T) {
 		isolatePrimary := func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }
-		d.partition(t, partitionCase{"the primary from all", isolatePrimary, failsOverWithPreservedData})
+		d.partition(t, partitionCase{"the primary is isolated", isolatePrimary, failsOverWithPreservedData})
 	})
 	verifyWrites(t, writes, c)
 

@@ -14,16 +14,16 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// resetFailoverLimit forgets the failovers so far, as a person does who knows why they were:
-// it is refused while there is one.
+// resetFailoverLimit resets the count of recent failovers, as `ferryman failover` does. It retries,
+// because the request is refused during a failover.
 func (c *localCluster) resetFailoverLimit(t *testing.T) {
 	t.Helper()
-	harness.Fast.Until(t, "the failovers so far are forgotten", func() error {
+	harness.Fast.Until(t, "the failover limit is reset", func() error {
 		return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	})
 }
 
-// submit has the cluster take a request, whose leader may just be another.
+// submit sends a request, and retries while the Raft leader is changing.
 func (c *localCluster) submit(t *testing.T, r model.Request) {
 	t.Helper()
 	harness.Fast.Until(t, string(r.Kind), func() error {
@@ -35,7 +35,7 @@ func (c *localCluster) submit(t *testing.T, r model.Request) {
 	})
 }
 
-// gaps are the longest times without a write, one of each round.
+// gaps holds the write downtime of each round.
 type gaps []time.Duration
 
 func (g gaps) String() string {
@@ -49,18 +49,18 @@ func (g gaps) String() string {
 	return fmt.Sprintf("longest write gap: median %s, worst %s (%s)", harness.Median(g).Round(time.Millisecond), slices.Max(g).Round(time.Millisecond), strings.Join(all, " "))
 }
 
-// One cluster loses its primary again and again, in every way that is planned
-// or not, while every instance is written to.
+// One cluster goes through repeated switchovers, database crashes and host losses while a client
+// writes to every instance.
 func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 	t.Parallel()
 	moves, hooks := newVirtualIP(t)
 	c, rec := startRecorded(t, keepLostHosts+hooks)
 	runScenarios(t, []scenario{
-		{"an address follows", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
+		{"the virtual IP follows the primary", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(3, 20)) }},
 		{"databases are killed", func(t *testing.T) {
 			if n := harness.Rounds(3, 20); c.repeatDatabaseKill(t, rec, n) == 0 {
-				t.Errorf("of %d databases that were killed none was started again in its place", n)
+				t.Errorf("none of %d killed databases was restarted in place", n)
 			}
 		}},
 		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(4, 20)) }},
@@ -86,8 +86,7 @@ func (c *localCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder, n i
 	t.Logf("%d switchovers; %s", n, g)
 }
 
-// repeatHostLoss kills the primary's host as a power failure does, and starts it
-// again on its disk once another has taken over.
+// repeatHostLoss kills the primary's host n times, and restarts it after each failover.
 func (c *localCluster) repeatHostLoss(t *testing.T, rec *harness.Recorder, n int) {
 	confirmedCount, asked := 0, c.confirmations
 	var g gaps
@@ -99,20 +98,20 @@ func (c *localCluster) repeatHostLoss(t *testing.T, rec *harness.Recorder, n int
 		if confirmed {
 			confirmedCount++
 		} else {
-			g = append(g, rec.Gap(began)) // the person took no time to speak of, and yet it would be theirs
+			g = append(g, rec.Gap(began)) // confirmed failovers are not measured
 		}
 		c.startHost(t, lost)
 	}
 	c.awaitFailoverReady(t)
 	rec.CheckEpochs(t)
-	if n > 3 && c.confirmations == asked { // also between two of them, where a busy machine lost a primary more
-		t.Errorf("%d failovers in a row, and a person was never asked", n)
+	if n > 3 && c.confirmations == asked { // also counts confirmations between rounds
+		t.Errorf("%d failovers in a row never required a confirmation", n)
 	}
-	t.Logf("%d hosts lost, %d times a person was asked; %s", n, confirmedCount, g)
+	t.Logf("%d hosts lost, %d failovers needed a confirmation; %s", n, confirmedCount, g)
 }
 
-// killDatabase kills the primary's database alone, and waits for writes after
-// that. It tells whether they are in the same place.
+// killDatabase kills the primary's database process and waits until writes resume. It reports
+// whether the database was restarted in place, without a failover.
 func (c *localCluster) killDatabase(t *testing.T, rec *harness.Recorder, before model.Report) (revived bool) {
 	t.Helper()
 	host := harness.PrimaryHost(before)
@@ -128,15 +127,15 @@ func (c *localCluster) killDatabase(t *testing.T, rec *harness.Recorder, before 
 		}
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
 		if !ok || svc.Unit.StartID == was || !svc.Instance.Writable {
-			return errors.New("it is not back")
+			return errors.New("the database has not restarted")
 		}
 		return rec.WroteSince(svc.Unit.Since)
 	})
 	return revived
 }
 
-// repeatDatabaseKill kills the primary's database alone. It is started again in
-// its place, and another takes over where that does not last.
+// repeatDatabaseKill kills the primary's database process n times, and returns how often it was
+// restarted in place.
 func (c *localCluster) repeatDatabaseKill(t *testing.T, rec *harness.Recorder, n int) (revived int) {
 	c.resetFailoverLimit(t)
 	var g gaps
@@ -149,6 +148,6 @@ func (c *localCluster) repeatDatabaseKill(t *testing.T, rec *harness.Recorder, n
 		g = append(g, rec.Gap(began))
 	}
 	rec.CheckEpochs(t)
-	t.Logf("%d databases killed, %d revived in place, %d replaced; %s", n, revived, n-revived, g)
+	t.Logf("%d databases killed, %d restarted in place, %d failed over; %s", n, revived, n-revived, g)
 	return revived
 }

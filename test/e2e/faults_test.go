@@ -17,17 +17,17 @@ import (
 	"ferryman/agent/guard"
 )
 
-// processKind is one of the processes of a host.
+// processKind identifies one of the processes on a host.
 type processKind string
 
 const (
 	agentProcess    processKind = "agent"
-	guardProcess    processKind = "guard" // the active one of the pair
+	guardProcess    processKind = "guard" // the active guard; the other is the standby
 	standbyProcess  processKind = "standby"
 	databaseProcess processKind = "database"
 )
 
-// fault is what is done to one of them.
+// fault is a signal sent to a process.
 type fault struct {
 	part processKind
 	sig  syscall.Signal
@@ -44,14 +44,14 @@ func (f fault) String() string {
 	return "kill " + string(f.part)
 }
 
-// process finds one of a host's; it stays that one, whoever has its pid later.
+// process returns a handle of a host's process. The handle stays safe if the PID is reused.
 func (c *localCluster) process(name string, p processKind) (*os.Process, error) {
 	pid := 0
 	var err error
 	switch p {
 	case agentProcess:
 		if pid = c.Cluster.Processes().Agent(name); pid == 0 {
-			err = errors.New("none runs")
+			err = errors.New("no such process is running")
 		}
 	case guardProcess:
 		pid, err = c.guardPID(name)
@@ -73,7 +73,7 @@ func (c *localCluster) process(name string, p processKind) (*os.Process, error) 
 	return found, nil
 }
 
-// guardPID is that of the active guard, who signs the lock that it holds.
+// guardPID returns the PID of the active guard, which it reads from the guard's lock file.
 func (c *localCluster) guardPID(name string) (int, error) {
 	var holder struct {
 		PID int `json:"pid"`
@@ -85,7 +85,7 @@ func (c *localCluster) guardPID(name string) (int, error) {
 	return holder.PID, err
 }
 
-// standbyPID finds the one that the active guard started with its own spec.
+// standbyPID returns the PID of the standby guard, which it finds by its command line.
 func (c *localCluster) standbyPID(name string) (int, error) {
 	all, err := os.ReadDir("/proc")
 	for _, entry := range all {
@@ -94,10 +94,10 @@ func (c *localCluster) standbyPID(name string) (int, error) {
 			return pid, nil
 		}
 	}
-	return 0, errors.Join(err, errors.New("none runs"))
+	return 0, errors.Join(err, errors.New("no such process is running"))
 }
 
-// databasePID is that of the process that the guard would kill.
+// databasePID returns the PID of the database process that the guard watches.
 func (c *localCluster) databasePID(name string) (int, error) {
 	spec, err := guard.ReadSpec(filepath.Join(c.hostDir(name), "data", "guard", "spec.json"))
 	var unit struct {
@@ -108,7 +108,7 @@ func (c *localCluster) databasePID(name string) (int, error) {
 		err = readJSON(spec.Target.Record, &unit)
 	}
 	if err == nil && unit.Ended != nil {
-		err = errors.New("it ended")
+		err = errors.New("the database has exited")
 	}
 	return unit.PID, err
 }
@@ -121,7 +121,7 @@ func readJSON(path string, v any) error {
 	return json.Unmarshal(raw, v)
 }
 
-// commandLine is how a process was called; empty when there is none.
+// commandLine returns the arguments of a process, or nil if the process does not exist.
 func commandLine(pid int) []string {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil {
@@ -130,8 +130,8 @@ func commandLine(pid int) []string {
 	return strings.Split(string(raw), "\x00")
 }
 
-// inject applies faults to one host at about the same time: all processes are
-// found first.
+// inject applies faults to one host. It looks up all processes first, so that the signals arrive
+// almost at once.
 func (c *localCluster) inject(t *testing.T, name string, faults ...fault) *injectedFaults {
 	t.Helper()
 	w := &injectedFaults{c: c, host: name}
@@ -157,15 +157,15 @@ func (c *localCluster) inject(t *testing.T, name string, faults ...fault) *injec
 	return w
 }
 
-// injectedFaults are what is to be undone.
+// injectedFaults records what heal has to undo.
 type injectedFaults struct {
 	c       *localCluster
 	host    string
 	stopped []*os.Process
-	agent   bool // it was killed, and nobody but the test starts it
+	agent   bool // the agent was killed and must be restarted
 }
 
-// resume continues what was stopped, if it still is there.
+// resume sends SIGCONT to the stopped processes.
 func (w *injectedFaults) resume() {
 	for _, p := range w.stopped {
 		_ = p.Signal(syscall.SIGCONT)
@@ -173,7 +173,7 @@ func (w *injectedFaults) resume() {
 	w.stopped = nil
 }
 
-// heal continues what was stopped and starts the agent again that was killed.
+// heal resumes stopped processes and restarts a killed agent.
 func (w *injectedFaults) heal(t *testing.T) {
 	t.Helper()
 	w.resume()
@@ -183,7 +183,7 @@ func (w *injectedFaults) heal(t *testing.T) {
 	}
 }
 
-// restartAgent starts the agent of a host again as soon as its end was noticed.
+// restartAgent waits for a host's agent to exit, and starts it again.
 func (c *localCluster) restartAgent(t *testing.T, name string) {
 	t.Helper()
 	c.awaitAgentExit(t, name)

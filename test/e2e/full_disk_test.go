@@ -16,9 +16,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// On a plain host the agent, its Raft log and the database share one file system. Once that of the
-// primary is full to the last byte, another takes its place without being told to, and when there
-// is room again all is as it was.
+// The agent, its Raft log and the database share one file system. When that fills up on the
+// primary, the cluster fails over automatically. The node recovers once space is freed.
 func TestFullDiskCausesFailover(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
@@ -37,13 +36,13 @@ func TestFullDiskCausesFailover(t *testing.T) {
 	full := filepath.Join(disk, "full")
 	fillDisk(t, full)
 	after := c.await(t, "another primary", func(r model.Report) error {
-		fillDisk(t, full) // whatever was given up has another owner at once
+		fillDisk(t, full) // take any space that was freed
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
-			return errors.New("the primary is still that of before")
+			return errors.New("the primary has not changed")
 		}
 		return rec.WroteSince(r.State.Primary.Since)
 	})
-	t.Logf("%s has the place of %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, rec.Gap(at).Round(time.Millisecond))
+	t.Logf("%s has replaced %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, rec.Gap(at).Round(time.Millisecond))
 	if err := os.Remove(full); err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +50,7 @@ func TestFullDiskCausesFailover(t *testing.T) {
 	verifyWrites(t, rec, c)
 }
 
-// mountSmallDisk puts all that a host has on a disk of its own, which is small, until the test ends.
+// mountSmallDisk moves a host's directory to a small tmpfs until the test ends.
 func (c *localCluster) mountSmallDisk(t *testing.T, host string) string {
 	t.Helper()
 	dir, saved := c.hostDir(host), t.TempDir()
@@ -80,7 +79,7 @@ func (c *localCluster) mountSmallDisk(t *testing.T, host string) string {
 	return dir
 }
 
-// fillDisk leaves no room on the disk that the file is on.
+// fillDisk appends to a file until its file system is full.
 func fillDisk(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)

@@ -16,10 +16,10 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// virtualIP is a virtual one: files in a directory say which hosts have it.
+// virtualIP simulates a virtual IP address. Files in dir show which hosts hold it.
 type virtualIP struct{ dir string }
 
-// newVirtualIP returns what agent.yaml has for the program that moves it.
+// newVirtualIP also returns the agent configuration for the hook that moves the address.
 func newVirtualIP(t *testing.T) (a virtualIP, configuration string) {
 	t.Helper()
 	a.dir = t.TempDir()
@@ -47,16 +47,15 @@ func (a virtualIP) hosts() []string {
 	return found
 }
 
-// checkVirtualIPFollows has the address follow the primary, by the agent and, where that hangs, by its guard
-// alone. How long it was on two hosts is a matter of time, and a busy machine has none: that is
-// only told.
+// checkVirtualIPFollows checks that the address follows the primary, and that the guard releases it
+// if the agent hangs. A brief overlap is only logged, because it depends on the machine's load.
 func (c *localCluster) checkVirtualIPFollows(t *testing.T, rec *harness.Recorder, a virtualIP) {
 	follows := func(after model.Report) {
 		t.Helper()
 		want := []string{harness.PrimaryHost(after)}
-		harness.Fast.Until(t, "the address is where the primary is", func() error {
+		harness.Fast.Until(t, "the virtual IP is on the primary", func() error {
 			if got := a.hosts(); !slices.Equal(got, want) {
-				return fmt.Errorf("it is on %q, and the primary on %q", got, want)
+				return fmt.Errorf("the address is on %q, and the primary on %q", got, want)
 			}
 			return nil
 		})
@@ -72,7 +71,7 @@ func (c *localCluster) checkVirtualIPFollows(t *testing.T, rec *harness.Recorder
 	hangs := c.inject(t, harness.PrimaryHost(before), stopFault(agentProcess))
 	after, _ := c.awaitNewPrimary(t, rec, before)
 	follows(after) // while the agent hangs
-	t.Logf("an agent hung, and its guard gave the address up; longest write gap %s", rec.Gap(began).Round(time.Millisecond))
+	t.Logf("an agent hung, and its guard released the address; longest write gap %s", rec.Gap(began).Round(time.Millisecond))
 	hangs.heal(t)
 	follows(c.awaitFailoverReady(t))
 	if raw, err := os.ReadFile(a.dir + "/twice"); err == nil {

@@ -17,25 +17,24 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// One cluster with the reference api-server lives through what can happen to
-// hosts and to the server.
+// One cluster goes through scaling, host losses, an api-server outage and bad desired states.
 func TestScalingAndHostLoss(t *testing.T) {
 	t.Parallel()
 	c := newDemoCluster(t, "cluster: {dead_after: 3s}\n")
 	c.bootstrap(t)
 	runScenarios(t, []scenario{
-		{"three become five", func(t *testing.T) { c.scaleTo(t, 5) }},
-		{"the leader's host is lost in the middle of an upgrade", c.loseLeaderDuringUpgrade},
-		{"five become three", func(t *testing.T) { c.scaleTo(t, 3) }},
-		{"the first node's host is lost", c.loseBootstrapNode},
-		{"the api-server is gone in the middle of a rollout", c.loseAPIServerDuringRollout},
-		{"a generation comes again with other content", c.refuseReusedGeneration},
-		{"a release that does not start is taken back", c.rollBackBrokenRelease},
+		{"scale from three to five nodes", func(t *testing.T) { c.scaleTo(t, 5) }},
+		{"the Raft leader's host is lost during an upgrade", c.loseLeaderDuringUpgrade},
+		{"scale from five to three nodes", func(t *testing.T) { c.scaleTo(t, 3) }},
+		{"the bootstrap node's host is lost", c.loseBootstrapNode},
+		{"the api-server is lost during a rollout", c.loseAPIServerDuringRollout},
+		{"a generation is reused with different content", c.refuseReusedGeneration},
+		{"a release that does not start is rolled back", c.rollBackBrokenRelease},
 	}...)
 	c.checkWrites(t)
 }
 
-// scaleTo changes the number of nodes; as many hosts run in the end.
+// scaleTo changes the number of nodes, and waits until exactly their hosts are running.
 func (c *localCluster) scaleTo(t *testing.T, n int) {
 	c.Doc.Nodes = n
 	c.publish(t)
@@ -50,11 +49,11 @@ func (c *localCluster) scaleTo(t *testing.T, n int) {
 	c.awaitWrites(t)
 }
 
-// separateLeaderFromPrimary waits until Raft's leader is not beside the primary,
-// which it asks for.
+// separateLeaderFromPrimary requests switchovers until the Raft leader and the primary are on
+// different nodes.
 func (c *localCluster) separateLeaderFromPrimary(t *testing.T) model.Report {
 	t.Helper()
-	return c.await(t, "the leader is not beside the primary", func(r model.Report) error {
+	return c.await(t, "the Raft leader is not on the primary's node", func(r model.Report) error {
 		if err := c.idle()(r); err != nil {
 			return err
 		}
@@ -77,9 +76,9 @@ func (c *localCluster) loseLeaderDuringUpgrade(t *testing.T) {
 	before := c.separateLeaderFromPrimary(t)
 	c.setVersion(t, smallDemoVersion(1))
 	c.publish(t)
-	r := c.await(t, "a node is carried", func(r model.Report) error {
+	r := c.await(t, "a node update begins", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
-			return errors.New("none is")
+			return errors.New("none so far")
 		}
 		return nil
 	})
@@ -107,7 +106,7 @@ func (c *localCluster) loseBootstrapNode(t *testing.T) {
 		}
 	}
 	if first.ID == r.State.Primary.Node {
-		t.Logf("%s is the primary; it moves first", first.Name)
+		t.Logf("%s is the primary; switching over first", first.Name)
 		for id, m := range r.State.Members {
 			if id != first.ID {
 				if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: m.Name}); err != nil {
@@ -118,13 +117,13 @@ func (c *localCluster) loseBootstrapNode(t *testing.T) {
 		}
 		c.await(t, "the primary moves", func(r model.Report) error {
 			if r.State.Primary.Node == first.ID {
-				return errors.New("it has not")
+				return errors.New("not yet")
 			}
 			return c.idle()(r)
 		})
 	}
 	c.killHost(t, first.Name)
-	c.await(t, "the first node is replaced", func(r model.Report) error {
+	c.await(t, "the bootstrap node is replaced", func(r model.Report) error {
 		if _, ok := r.State.Members[first.ID]; ok {
 			return fmt.Errorf("%s is still a member", first.Name)
 		}
@@ -133,22 +132,22 @@ func (c *localCluster) loseBootstrapNode(t *testing.T) {
 	c.awaitWrites(t)
 }
 
-// loseAPIServerDuringRollout kills the api-server once a node is being carried. The rollout
-// ends without it, and nothing changes when it is back.
+// loseAPIServerDuringRollout kills the api-server during a node update. The rollout must complete
+// without it, and its return must change nothing.
 func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 	c.settle(t)
 	c.Doc.Database.RestartGeneration++
 	c.publish(t)
-	c.await(t, "a node is carried", func(r model.Report) error {
+	c.await(t, "a node update begins", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
-			return errors.New("none is")
+			return errors.New("none so far")
 		}
 		return nil
 	})
 	c.killAPIServer(t)
 	before := c.settle(t)
 	if part := before.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete || len(part.Carried) != 3 {
-		t.Errorf("without the api-server the rollout is %s, %d nodes were carried, want it complete with 3", part.Status, len(part.Carried))
+		t.Errorf("without the api-server the rollout is %s with %d updated nodes, want complete with 3", part.Status, len(part.Carried))
 	}
 	c.awaitWrites(t)
 
@@ -185,12 +184,11 @@ func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 	}
 }
 
-// refuseReusedGeneration and staleDocument put a document in place that is refused: the
-// reason is told, and nothing changes.
+// refuseReusedGeneration publishes different content under the current generation.
 func (c *localCluster) refuseReusedGeneration(t *testing.T) {
 	other := c.Doc
 	other.Nodes = 5
-	other.Generation-- // publish raises it
+	other.Generation-- // Publish increments it
 	c.checkDocumentRefused(t, &other, "is already in effect with different content")
 }
 
@@ -209,18 +207,18 @@ func (c *localCluster) checkDocumentRefused(t *testing.T, bad *model.Document, w
 	if err := c.Cluster.Publish(bad); err != nil {
 		t.Fatal(err)
 	}
-	after := c.await(t, "the document is refused", func(r model.Report) error {
+	after := c.await(t, "the desired state is refused", func(r model.Report) error {
 		if r.State.Refused == nil || !strings.Contains(r.State.Refused.Reason, why) {
 			return fmt.Errorf("the newest refusal is %+v", r.State.Refused)
 		}
 		return c.idle()(r)
 	})
 	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || after.State.Accepted.Digest != before.State.Accepted.Digest {
-		t.Errorf("a document that was refused changed something: steps %q\n%s", steps, harness.EventLog(after))
+		t.Errorf("a refused desired state changed the cluster: steps %q\n%s", steps, harness.EventLog(after))
 	}
-	c.publish(t) // the next good one ends it
+	c.publish(t) // a valid desired state clears the refusal
 	if r := c.settle(t); r.State.Refused != nil {
-		t.Errorf("after the next document there is still a refusal: %+v", r.State.Refused)
+		t.Errorf("the refusal remains after a valid desired state: %+v", r.State.Refused)
 	}
 }
 
@@ -231,9 +229,9 @@ func (c *localCluster) rollBackBrokenRelease(t *testing.T) {
 	c.Doc.Database.Version = broken
 	c.publish(t)
 	doc := c.Doc
-	r := c.await(t, "it is taken back", func(r model.Report) error {
+	r := c.await(t, "the rollout is rolled back", func(r model.Report) error {
 		if part := r.State.Rollout.Part(model.PartDatabase); r.State.Rollout.Generation != doc.Generation || part.Status != model.PartReverted {
-			return fmt.Errorf("the database's part of generation %d is %s", r.State.Rollout.Generation, part.Status)
+			return fmt.Errorf("the database rollout of generation %d is %s", r.State.Rollout.Generation, part.Status)
 		}
 		return sandbox.Settled(doc, good)(r)
 	})
@@ -241,7 +239,7 @@ func (c *localCluster) rollBackBrokenRelease(t *testing.T) {
 		t.Errorf("%d releases are in quarantine, want 1", len(r.State.Quarantined))
 	}
 	c.awaitWrites(t)
-	c.Doc.Database.Version = good // and the user takes it back as well
+	c.Doc.Database.Version = good // the operator reverts the desired state too
 	c.publish(t)
 	c.settle(t)
 }

@@ -12,8 +12,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Every member gets a new key while failover is automatic, and then all agents are killed at once.
-// Whom each listens to before there is a leader is on its disk: nobody is a stranger to the others.
+// All keys are rotated, and then all agents are killed at once. The agents must find each other's
+// new keys on disk, because there is no leader to ask.
 func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecordedWith(t, smallDemo{}, model.DefaultLeaseTTL.Std(), keepLostHosts, openDemodb)
@@ -23,7 +23,7 @@ func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	}
 	after := c.await(t, "key rotation is complete", func(r model.Report) error {
 		if r.State.Renewal != nil {
-			return fmt.Errorf("it waits for %v", r.State.Renewing())
+			return fmt.Errorf("the rotation is waiting for %v", r.State.Renewing())
 		}
 		for id, m := range r.State.Members {
 			if len(m.Keys) != 1 || slices.Contains(before.State.Members[id].Keys, m.Keys[0]) {
@@ -33,7 +33,7 @@ func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 		return nil
 	})
 	if after.State.Primary.Epoch != before.State.Primary.Epoch || after.View.Term != before.View.Term {
-		t.Errorf("epoch %d in term %d, before it was %d in %d: new keys cost a primary or a leader",
+		t.Errorf("epoch %d in term %d, before %d in %d: the key rotation changed the primary or the Raft leader",
 			after.State.Primary.Epoch, after.View.Term, before.State.Primary.Epoch, before.View.Term)
 	}
 	for _, name := range harness.Names(after) {
@@ -42,7 +42,7 @@ func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	for _, name := range harness.Names(after) {
 		c.startHost(t, name)
 	}
-	c.await(t, "they are a cluster again", func(r model.Report) error {
+	c.await(t, "the agents elect a leader again", func(r model.Report) error {
 		if r.View.Term <= after.View.Term {
 			return errors.New("no leader was elected since")
 		}

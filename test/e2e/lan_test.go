@@ -13,13 +13,12 @@ import (
 	"testing"
 )
 
-// lan is a network with a host at every port: a bridge, and for each host a
-// namespace of its own. The bridge is in the namespace of the test, where the
-// clients and the api-server are, each at an address of theirs, so that all
-// packets between any two of them pass one table: what it holds is cut.
+// lan is a bridge that connects one network namespace per host. The clients and the api-server have
+// their own addresses on the bridge, in the test's namespace. All packets pass one nftables set,
+// which drops the listed pairs of addresses.
 type lan int
 
-// The parties beside the hosts, as a cut names them.
+// The endpoints other than hosts that a partition can name.
 const (
 	clients   = "clients"
 	apiServer = "api-server"
@@ -27,7 +26,7 @@ const (
 
 var lans atomic.Int64
 
-// newLAN makes a network, which is gone after the test.
+// newLAN creates a network, and removes it when the test ends.
 func newLAN(t *testing.T) lan {
 	t.Helper()
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
@@ -51,7 +50,7 @@ func newLAN(t *testing.T) lan {
 	}
 	if err := errors.Join(
 		run("ip", "link", "add", l.bridge(), "type", "bridge"),
-		run("ip", "address", "add", l.address(clients)+"/24", "dev", l.bridge()), // the first is where clients are seen
+		run("ip", "address", "add", l.address(clients)+"/24", "dev", l.bridge()), // the first address is the clients' source
 		run("ip", "address", "add", l.address(apiServer)+"/24", "dev", l.bridge()),
 		run("ip", "link", "set", l.bridge(), "up"),
 		run("nft", rules+"}"),
@@ -61,7 +60,7 @@ func newLAN(t *testing.T) lan {
 	return l
 }
 
-// lanOf is the network in which the api-server has an address, if it is one.
+// lanOf returns the lan that an api-server address belongs to, if any.
 func lanOf(address string) (l lan, ok bool) {
 	n, err := fmt.Sscanf(address, "10.77.%d.2:", &l)
 	return l, n == 1 && err == nil
@@ -73,7 +72,7 @@ func (l lan) port(host string) string { return l.bridge() + "-" + host }
 
 func (l lan) namespace(host string) string { return l.bridge() + "-" + host }
 
-// address is where a party is.
+// address returns the IP address of a host, the clients or the api-server.
 func (l lan) address(party string) string {
 	last := 0
 	switch party {
@@ -104,7 +103,7 @@ func (l lan) Enter(name string) []string { return []string{"nsenter", "--net=" +
 
 func (l lan) path(name string) string { return filepath.Join("/run/netns", l.namespace(name)) }
 
-// plug puts a host's cable in, or pulls it out.
+// plug connects or disconnects a host's network link.
 func (l lan) plug(t *testing.T, name string, in bool) {
 	t.Helper()
 	state := "down"
@@ -116,10 +115,10 @@ func (l lan) plug(t *testing.T, name string, in bool) {
 	}
 }
 
-// link is one direction between two parties.
+// link is one direction of traffic between two endpoints.
 type link struct{ from, to string }
 
-// between are both ways between a party and each of some others.
+// between returns the links in both directions between a and each of the others.
 func between(a string, others ...string) []link {
 	return append(from(a, others...), to(a, others...)...)
 }
@@ -138,7 +137,7 @@ func to(a string, others ...string) (ways []link) {
 	return ways
 }
 
-// cut loses whatever is sent these ways from now on, without a word to anyone.
+// cut silently drops all packets on these links.
 func (l lan) cut(t *testing.T, ways []link) {
 	t.Helper()
 	var pairs []string
@@ -150,7 +149,7 @@ func (l lan) cut(t *testing.T, ways []link) {
 	}
 }
 
-// heal ends every cut, and tells how many packets were lost.
+// heal removes all partitions, and returns the number of dropped packets.
 func (l lan) heal(t *testing.T) (lost int) {
 	t.Helper()
 	out, err := exec.Command("nft", "-j", "list", "set", "bridge", l.bridge(), "cut").Output()

@@ -20,18 +20,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// In the middle of every kind of step the agent of Raft's leader is killed.
-// Another leads, and goes on with the same step under the same attempt; the
-// agent that comes back adopts its database.
+// The Raft leader's agent is killed during each kind of step. The new leader must continue the same
+// attempt of that step, and the restarted agent must adopt its running database.
 func TestRolloutSurvivesLeaderCrashAtEveryStep(t *testing.T) {
 	t.Parallel()
-	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n") // who was killed comes back
+	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n") // killed agents are restarted, not replaced
 	c.bootstrap(t)
 	for _, s := range []struct {
 		name   string
 		during []model.Op
 		change func(n int)
-		starts int // of each database, with each change
+		starts int // expected starts of each database per change
 	}{
 		{"upgrade", []model.Op{model.OpPreflight, model.OpStage, model.OpStop, model.OpSwitch, model.OpStart,
 			model.OpVerify, model.OpFollow, model.OpFence, model.OpPromote},
@@ -46,8 +45,8 @@ func TestRolloutSurvivesLeaderCrashAtEveryStep(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// killLeaderDuring repeats the change until a leader has been killed during each of the operations. Every
-// change must complete, and start each database exactly starts times.
+// killLeaderDuring repeats the change until a leader has been killed during each of the operations.
+// Every change must complete, and start each database exactly starts times.
 //
 // Breakpoints keep the steps of nodes open until the leader is dead. The leader's own steps have no
 // breakpoint, so it is not an error to miss them.
@@ -101,15 +100,14 @@ func (c *localCluster) killLeaderDuring(t *testing.T, ops []model.Op, change fun
 	}
 }
 
-// interruptLeader lets a change begin, under the eyes of whom it will strike, and strikes
-// the leader as soon as its own state holds an open step that is wanted. It
-// catches none when the rollout has ended.
+// interruptLeader calls begin, and applies a fault to the Raft leader as soon as the leader's state
+// has an open step that is wanted. It returns false if the rollout ends first.
 func (c *localCluster) interruptLeader(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		r := c.await(t, "all there", func(r model.Report) error {
+		r := c.await(t, "all nodes have caught up", func(r model.Report) error {
 			for id, m := range r.State.Members {
 				if !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp {
 					return fmt.Errorf("%s has not caught up", m.Name)
@@ -137,12 +135,12 @@ func (c *localCluster) interruptLeader(t *testing.T, begin func(), wanted func(s
 			return step, leader, true
 		}
 	}
-	t.Fatal("neither a step was caught nor did the rollout end")
+	t.Fatal("no wanted step became open, and the rollout did not end")
 	return model.Step{}, "", false
 }
 
-// watchSteps looks at one node's own state as often as it can, until a step is
-// wanted, the rollout has ended, or the node leads no longer.
+// watchSteps polls one node's state until a wanted step is open, the rollout ends, or the node
+// loses leadership.
 func (c *localCluster) watchSteps(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
@@ -184,16 +182,16 @@ func (c *localCluster) isOpen(t *testing.T, step model.Step) bool {
 // without another attempt.
 func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string) {
 	t.Helper()
-	r := c.await(t, "another leads", func(r model.Report) error {
+	r := c.await(t, "a new Raft leader is elected", func(r model.Report) error {
 		if harness.NameOf(r, r.View.Self) == dead {
-			return fmt.Errorf("%s leads, which was killed", dead)
+			return fmt.Errorf("the killed %s is still reported as the leader", dead)
 		}
 		return nil
 	})
 	next := harness.NameOf(r, r.View.Self)
 	c.startHost(t, dead)
 	where := harness.NameOf(r, step.Node)
-	r = c.await(t, "the step goes on", func(r model.Report) error {
+	r = c.await(t, "the step finishes", func(r model.Report) error {
 		if st, ok := r.State.Step(step.ID); !ok || st.Open() {
 			return fmt.Errorf("step %d, %s, is still open", step.ID, step.Op)
 		}
@@ -203,12 +201,12 @@ func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string)
 	if !st.Outcome.Done() || st.Attempt != step.Attempt {
 		t.Errorf("%s on %s, attempt %d, was open when its leader %s died; it ended as attempt %d: %+v\n%s", step.Op, where, step.Attempt, dead, st.Attempt, st.Outcome, harness.EventLog(r))
 	}
-	t.Logf("%s was killed during %s on %s (attempt %d); %s went on", dead, step.Op, where, step.Attempt, next)
+	t.Logf("%s was killed during %s on %s (attempt %d); %s took over", dead, step.Op, where, step.Attempt, next)
 }
 
-// The leader is stopped while a step runs, as by a hypervisor, until another
-// leads and has seen that step through. What it had in flight is refused when
-// it goes on; it follows.
+// suspendLeader suspends the Raft leader during a step, as a hypervisor might, until a new leader
+// has finished that step. Calls from the old term must be refused, and the old leader must catch up
+// when it resumes.
 func (c *localCluster) suspendLeader(t *testing.T) {
 	before := c.settle(t)
 	started := c.startCounts(t, harness.Names(before))
@@ -230,12 +228,12 @@ func (c *localCluster) suspendLeader(t *testing.T) {
 	}()
 	where := harness.NameOf(before, step.Node)
 	var r model.Report
-	harness.Fast.Until(t, "another leader sees the step through", func() (err error) {
+	harness.Fast.Until(t, "a new leader finishes the step", func() (err error) {
 		if r, err = c.Cluster.Ask(t.Context(), where); err != nil {
 			return err
 		}
 		if r.View.Term <= before.View.Term {
-			return fmt.Errorf("term %d goes on", r.View.Term)
+			return fmt.Errorf("the term is still %d", r.View.Term)
 		}
 		if st, _ := r.State.Step(step.ID); st.Open() {
 			return fmt.Errorf("step %d, %s, is open", st.ID, st.Op)
@@ -247,7 +245,7 @@ func (c *localCluster) suspendLeader(t *testing.T) {
 		t.Errorf("%s, attempt %d, ended as attempt %d: %+v", step.Op, step.Attempt, st.Attempt, st.Outcome)
 	}
 
-	// A call that it sent before, as its node gets it now.
+	// Simulate a delayed call from the suspended leader.
 	id, err := identity.Open(filepath.Join(c.hostDir(paused), "tls"), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -259,7 +257,7 @@ func (c *localCluster) suspendLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := peer.RunStep(t.Context(), rpc.StepRef{Step: step.ID, Index: 1, Term: before.View.Term}); !errors.Is(err, model.ErrRefused) {
-		t.Errorf("a step that the paused leader asks for: %v, want a refusal", err)
+		t.Errorf("a step requested by the suspended leader returned %v, want a refusal", err)
 	}
 
 	c.signal(t, paused, syscall.SIGCONT)

@@ -22,11 +22,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// registerInput is what a client asks of one key; a put if it has a value.
+// registerInput is an operation on one key: a put if it has a value, and otherwise a get.
 type registerInput struct{ key, value string }
 
-// registers are keys, each a register of its own that begins empty. A put whose
-// outcome is not known has no output, and returns at the end of all.
+// registers models each key as an independent register that is initially empty. A put with an
+// unknown outcome has no output, and returns after all other operations.
 var registers = porcupine.Model{
 	Partition: func(history []porcupine.Operation) (parts [][]porcupine.Operation) {
 		byKey := map[string][]porcupine.Operation{}
@@ -49,12 +49,12 @@ var registers = porcupine.Model{
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v: %v", input, output) },
 }
 
-// registerHistory is what several clients did, in the order of the calls.
+// registerHistory records the operations of all clients.
 type registerHistory struct {
 	mu   sync.Mutex
 	ops  []porcupine.Operation
-	n    map[string]int // of each kind and outcome
-	puts map[string]int // of each key
+	n    map[string]int // counts by kind and outcome
+	puts map[string]int // counts by key
 }
 
 func (h *registerHistory) add(kind string, o *porcupine.Operation) {
@@ -66,7 +66,7 @@ func (h *registerHistory) add(kind string, o *porcupine.Operation) {
 	}
 }
 
-// check asks porcupine, within a time that is far longer than it needs.
+// check fails the test unless the history is linearizable.
 func (h *registerHistory) check(t *testing.T) {
 	t.Helper()
 	began := time.Now()
@@ -83,14 +83,14 @@ func (h *registerHistory) check(t *testing.T) {
 			}
 			break
 		}
-		t.Error("the history is not that of one register a key")
+		t.Error("the history is not linearizable")
 	default:
-		t.Errorf("%d operations could not be judged within a minute", len(h.ops))
+		t.Errorf("%d operations could not be checked within a minute", len(h.ops))
 	}
-	t.Logf("%d operations on %d keys were judged in %s: %v", len(h.ops), len(registers.Partition(h.ops)), time.Since(began).Round(time.Millisecond), h.n)
+	t.Logf("%d operations on %d keys were checked in %s: %v", len(h.ops), len(registers.Partition(h.ops)), time.Since(began).Round(time.Millisecond), h.n)
 }
 
-// registerClients put and get while something happens to the cluster.
+// registerClients run concurrent puts and gets during faults.
 type registerClients struct {
 	cluster *sandbox.Cluster
 	addrs   func() []string
@@ -102,8 +102,8 @@ type registerClients struct {
 
 const (
 	registerClientCount = 4
-	// keySpan is how long a key is in use: what is open for ever after a failover
-	// weighs on one key's history, and that stays short.
+	// keySpan is how long each key is used. Operations with unknown outcomes make a key's history
+	// expensive to check, so histories are kept short.
 	keySpan = time.Second
 )
 
@@ -133,7 +133,7 @@ func (l *registerClients) stop() {
 
 func (l *registerClients) now() int64 { return int64(time.Since(l.zero)) }
 
-// run asks every instance in turn: the history is of all that anybody answered.
+// run sends operations to all instances, so that the history includes answers from stale primaries.
 func (l *registerClients) run(ctx context.Context, id int, random *rand.Rand) {
 	clients := map[string]*demodb.Client{}
 	defer func() {
@@ -155,7 +155,7 @@ func (l *registerClients) run(ctx context.Context, id int, random *rand.Rand) {
 		if len(addrs) == 0 {
 			continue
 		}
-		if at == "" || random.IntN(20) == 0 { // somebody else is asked now and then
+		if at == "" || random.IntN(20) == 0 { // occasionally try another instance
 			at = addrs[random.IntN(len(addrs))]
 		}
 		if clients[at] == nil {
@@ -172,7 +172,7 @@ func (l *registerClients) run(ctx context.Context, id int, random *rand.Rand) {
 	}
 }
 
-// put and get return whom to ask next; nobody in particular after a failure.
+// put and get return the address to use next, or "" for any.
 func (l *registerClients) put(ctx context.Context, id int, clients map[string]*demodb.Client, at, key, value string) string {
 	o := porcupine.Operation{ClientId: id, Input: registerInput{key, value}, Call: l.now()}
 	err := clients[at].Put(ctx, key, value)
@@ -189,7 +189,7 @@ func (l *registerClients) put(ctx context.Context, id int, clients map[string]*d
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		l.h.add("put refused", nil)
 	} else {
-		o.Return = int64(time.Hour) // it may take place at any time
+		o.Return = int64(time.Hour) // the put may take effect at any later time
 		l.h.add("put unknown", &o)
 	}
 	clients[at].Close()
@@ -216,9 +216,8 @@ func (l *registerClients) get(ctx context.Context, id int, clients map[string]*d
 	return ""
 }
 
-// Several clients read and write the same keys while the primary's host is
-// killed, its database is, and it is moved on purpose: what they see is what one
-// register a key would have shown them.
+// Several clients read and write the same keys during a host loss, a database crash and a
+// switchover. Their history must be linearizable.
 func TestReadsAndWritesAreLinearizable(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecorded(t, keepLostHosts)
@@ -250,7 +249,7 @@ func TestReadsAndWritesAreLinearizable(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// Hand-made histories: what must be found, and what must not.
+// The model must reject the illegal histories below, and accept the legal ones.
 func TestLinearizabilityModelDetectsStaleReads(t *testing.T) {
 	t.Parallel()
 	const end = int64(time.Hour)
@@ -265,13 +264,13 @@ func TestLinearizabilityModelDetectsStaleReads(t *testing.T) {
 		ops  []porcupine.Operation
 		want bool
 	}{
-		{"what was written is read", []porcupine.Operation{put("1", 0, 10), get("1", 20, 30)}, true},
+		{"a read returns the last write", []porcupine.Operation{put("1", 0, 10), get("1", 20, 30)}, true},
 		{"a stale read, as from a replica", []porcupine.Operation{put("1", 0, 10), put("2", 20, 30), get("1", 40, 50)}, false},
 		{"a lost write", []porcupine.Operation{put("1", 0, 10), get("", 20, 30)}, false},
-		{"an unknown write that took place", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("1", 30, 40), get("2", 50, 60)}, true},
-		{"an unknown write that never did", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("1", 50, 60)}, true},
-		{"a write that was seen and taken back", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("2", 30, 40), get("1", 50, 60)}, false},
-		{"at the same time either", []porcupine.Operation{put("1", 0, 10), put("2", 20, 40), get("1", 25, 35)}, true},
+		{"an indeterminate write that took effect", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("1", 30, 40), get("2", 50, 60)}, true},
+		{"an indeterminate write that had no effect", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("1", 50, 60)}, true},
+		{"a write that was read and then lost", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("2", 30, 40), get("1", 50, 60)}, false},
+		{"a read concurrent with a write", []porcupine.Operation{put("1", 0, 10), put("2", 20, 40), get("1", 25, 35)}, true},
 	} {
 		h := &registerHistory{ops: s.ops}
 		if got := porcupine.CheckOperations(registers, h.ops); got != s.want {

@@ -20,13 +20,13 @@ import (
 	"ferryman/model"
 )
 
-// TestMain plays the ferryman binary where it is called by one of its verbs, so
-// that the tests need nothing but themselves.
+// TestMain acts as the ferryman command if the first argument is a subcommand, so that the tests
+// need no other binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
 		verb, ok := subcommands[os.Args[1]]
-		if !ok { // and not the tests, which would call themselves without an end
-			os.Exit(exitWithError(fmt.Errorf("there is no verb %q", os.Args[1])))
+		if !ok { // running the tests here would recurse forever
+			os.Exit(exitWithError(fmt.Errorf("unknown subcommand %q", os.Args[1])))
 		}
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		code := verb(ctx, os.Args[2:])

@@ -20,12 +20,12 @@ import (
 
 const majorRounds = 3
 
-// measurements are the measurements of one size, by name.
+// measurements holds the results for one database size, by name.
 type measurements map[string][]float64
 
 func (f measurements) add(name string, d time.Duration) { f[name] = append(f[name], d.Seconds()) }
 
-// TestMajorBenchmark measures major upgrades beside a script. It judges only the rows.
+// TestMajorBenchmark compares major upgrades with a script. It fails only if rows are lost.
 func TestMajorBenchmark(t *testing.T) {
 	for _, scale := range []int{7, 70} { // 100 MB and 1 GB
 		f := measurements{}
@@ -43,7 +43,7 @@ func TestMajorBenchmark(t *testing.T) {
 }
 
 func measureScript(t *testing.T, bin string, scale int, f measurements) {
-	old, _ := sandbox.NewPostgresEngine() // planUpgrading has found it
+	old, _ := sandbox.NewPostgresEngine() // prepareMajorTest has checked the error
 	s := newScriptedUpgrade(t, filepath.Dir(old.(sandbox.PostgresEngine).Program), bin, scale)
 	s.checkpoint()
 	began := time.Now()
@@ -99,7 +99,7 @@ func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 	f.add("upgrade, s", gap)
 	f["sent to a replica, MB"] = append(f["sent to a replica, MB"], float64(c.bundleSize(t))/1e6)
 	release()
-	c.awaitWith(t, longWait, "the way back is complete", func(r model.Report) error {
+	c.awaitWith(t, longWait, "an undo would lose nothing", func(r model.Report) error {
 		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete {
 			return fmt.Errorf("%+v", w)
 		}

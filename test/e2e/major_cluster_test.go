@@ -19,7 +19,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// majorTest is a cluster on the host's PostgreSQL that is offered the newer one in POSTGRES_SERVER.
+// majorTest is a cluster that runs the host's PostgreSQL, and can upgrade to the newer one in
+// POSTGRES_SERVER.
 type majorTest struct {
 	*localCluster
 	old, next string // the versions
@@ -70,7 +71,7 @@ func prepareMajorTest(t *testing.T, configuration string) majorTest {
 func (c majorTest) bootstrapOld(t *testing.T) {
 	t.Helper()
 	c.publish(t)
-	c.awaitWith(t, longWait, "the cluster forms", c.settledOn(c.old))
+	c.awaitWith(t, longWait, "the cluster is bootstrapped", c.settledOn(c.old))
 	c.sql(t, "postgres", "create extension amcheck")
 	c.Writer.Start(t.Context(), "test")
 	c.awaitWrites(t)
@@ -93,7 +94,8 @@ func (c majorTest) settledOn(version string) harness.Condition {
 	}
 }
 
-// checkServes returns an error unless the primary is writable and all nodes but the reserve follow it.
+// checkServes returns an error unless the primary is writable and all nodes but the reserve
+// replicate from it.
 func checkServes(r model.Report, version string) error {
 	s := r.State
 	for id, m := range s.Members {

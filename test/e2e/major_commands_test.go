@@ -59,7 +59,7 @@ func TestMajorCommands(t *testing.T) {
 	unchanged()
 	c.sql(t, "postgres", "drop database closed")
 
-	// A consent in the desired state must not turn a rehearsal into the upgrade.
+	// An approval in the desired state must not turn a rehearsal into the upgrade.
 	run(0, "", "desired set --wait rollout.majorUpgrade.approve="+major)
 	run(0, "the rehearsal passed", upgrade+" --rehearse")
 	unchanged()
@@ -77,7 +77,7 @@ func TestMajorCommands(t *testing.T) {
 	c.checkRows(t)
 	run(refused, "cannot read the converted data", "desired set database.version="+c.old)
 	wayBack := func(status model.WayBackStatus) *model.WayBack {
-		return c.awaitWith(t, longWait, "the way back is "+string(status), func(r model.Report) error {
+		return c.awaitWith(t, longWait, "the reserve's status is "+string(status), func(r model.Report) error {
 			if w := r.WayBack(); w.Status != status {
 				return fmt.Errorf("it is %s: %s", w.Status, w.Reason)
 			}
@@ -85,7 +85,7 @@ func TestMajorCommands(t *testing.T) {
 		}).WayBack()
 	}
 	reserve := wayBack(model.WayBackComplete).Reserve
-	run(0, "the way back is complete", "status")
+	run(0, "an undo would lose nothing", "status")
 	for _, command := range []string{"switchover", "restart", "reinit --yes"} {
 		run(refused, "reserve", command+" "+reserve)
 	}

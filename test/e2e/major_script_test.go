@@ -15,8 +15,8 @@ import (
 	"testing"
 )
 
-// scriptedUpgrade is a primary and two standbys without agents, which a script upgrades as fast as it can.
-// It checks and records nothing, and the standbys read the primary's files from its disk.
+// scriptedUpgrade is a primary and two standbys without agents, which a script upgrades as fast as
+// it can. It checks and records nothing, and the standbys read the primary's files from its disk.
 type scriptedUpgrade struct {
 	t        *testing.T
 	dir      string

@@ -39,10 +39,10 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 		t.Errorf("the source's risks are %q", risks)
 	}
 	source.onPrimary(t, insertRow(2))
-	before = west.awaitWith(t, longWait, "the standby says what it needs", func(r model.Report) error {
+	before = west.awaitWith(t, longWait, "the standby reports the version that it needs", func(r model.Report) error {
 		for id := range r.State.Members {
 			if _, why := r.View.Nodes[id].Status.Healthy(); !strings.Contains(why, "set database.version") {
-				return fmt.Errorf("%s says %q", harness.NameOf(r, id), why)
+				return fmt.Errorf("%s reports %q", harness.NameOf(r, id), why)
 			}
 		}
 		return nil

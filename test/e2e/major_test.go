@@ -33,7 +33,8 @@ const (
 // longLeaseFailover allows for the rehearsals of all nodes, which share the cores with the agents.
 var longLeaseFailover = harness.AutomaticFailover(20 * time.Second)
 
-// TestMajorUpgrade takes one cluster past what goes wrong in the field, and then upgrades it.
+// TestMajorUpgrade checks the common reasons why a major upgrade fails, and then upgrades the same
+// cluster.
 func TestMajorUpgrade(t *testing.T) {
 	withPgBackRest(t)
 	policy := unencrypted(t)
@@ -150,7 +151,7 @@ func TestMajorUpgrade(t *testing.T) {
 		if capture != nil { // it reconnects some seconds after a restart
 			harness.Fast.Until(t, "the consumer is connected", func() error {
 				if c.sql(t, "postgres", "select active from pg_replication_slots where slot_name = 'capture'") != "t" {
-					return errors.New("it is not")
+					return errors.New("not yet")
 				}
 				return nil
 			})
@@ -170,7 +171,7 @@ func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 		reserve         bool
 	}{
 		{name: "one node without checksums", checksums: "off", nodes: 1},
-		{name: "two nodes that need each other", checksums: "on", nodes: 2, durability: model.DurabilityRequired},
+		{name: "two nodes with required durability", checksums: "on", nodes: 2, durability: model.DurabilityRequired},
 		{name: "five nodes with a delayed replica", checksums: "off", nodes: 5, delayed: true, reserve: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -216,7 +217,8 @@ func (c majorTest) proceed(t *testing.T) {
 	c.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
-// checkRehearsalFails checks that the rehearsal after begin fails with all the texts, and stops nothing.
+// checkRehearsalFails checks that the rehearsal after begin fails with all the texts, and stops
+// nothing.
 func (c majorTest) checkRehearsalFails(t *testing.T, begin func(*testing.T), texts ...string) {
 	t.Helper()
 	before, started := c.report(t).State.LastEvent, c.sql(t, "postgres", "select pg_postmaster_start_time()")

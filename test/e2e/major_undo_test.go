@@ -102,7 +102,7 @@ func (c *undoTest) acknowledgedOrders(t *testing.T) (ids []int) {
 		defer c.mu.Unlock()
 		if ids = slices.Clone(c.orders); before < 0 || len(ids) == before {
 			before = len(ids)
-			return errors.New("none was acknowledged")
+			return errors.New("no write was acknowledged")
 		}
 		return nil
 	})
@@ -124,11 +124,11 @@ func (c *undoTest) expect(t *testing.T, sql, want string) {
 	}
 }
 
-// awaitComplete waits until the reserve has found, from now on, that it lacks nothing.
+// awaitComplete waits for a fresh check in which the reserve finds that an undo would lose nothing.
 func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 	t.Helper()
 	began := time.Now()
-	return c.awaitWith(t, longWait, "the way back is complete", func(r model.Report) error {
+	return c.awaitWith(t, longWait, "an undo would lose nothing", func(r model.Report) error {
 		svc, _ := r.View.Nodes[r.State.Major.Reserve].Status.Service(r.State.Primary.Slot)
 		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete || svc.Instance.Reserve.Checked.Before(began) {
 			return fmt.Errorf("it is %+v", w)
@@ -137,7 +137,7 @@ func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 	})
 }
 
-// awaitLosses waits until the way back is incomplete for reasons that have all of the phrases.
+// awaitLosses waits until the reason why an undo would lose data contains all of the phrases.
 func (c *undoTest) awaitLosses(t *testing.T, phrases ...string) {
 	t.Helper()
 	c.awaitWith(t, longWait, "the reserve reports its losses", func(r model.Report) error { return containsAll(r.WayBack().Reason, phrases...) })
@@ -190,7 +190,7 @@ func (c *undoTest) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
 func (c *undoTest) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 	t.Helper()
 	if !m.In(model.MajorUndone) {
-		t.Fatalf("the undo was given up: %s", m.Reason)
+		t.Fatalf("the undo was aborted: %s", m.Reason)
 	}
 	r := c.awaitWith(t, longWait, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
 	for _, st := range r.State.Ledger {
@@ -277,7 +277,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		c.awaitTrue(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to })
 		c.awaitWrites(t)
 		c.startHost(t, lost)
-		c.awaitWith(t, longWait, "the former primary follows", c.settledOn(c.next))
+		c.awaitWith(t, longWait, "the former primary rejoins as a replica", c.settledOn(c.next))
 		c.awaitComplete(t)
 	}}, scenario{"undo", func(t *testing.T) {
 		password := c.sql(t, "shop", "select rolpassword from pg_authid where rolname = 'clerk'")
@@ -315,13 +315,13 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 	}})
 }
 
-// The application can do whatever it could without a reserve, and the reserve reports what it
-// lacks.
+// A reserve never makes the application's statements fail, and it reports the changes that an undo
+// would lose.
 func TestMajorUndoReportsLosses(t *testing.T) {
 	c := newUndoTest(t, func(d *model.Document) { d.Database.Durability = model.DurabilityPreferred })
 	c.sql(t, "postgres", "create database doomed")
 	c.sql(t, "doomed", "create table t (id int primary key)")
-	runScenarios(t, scenario{"a late loss stops the undo", func(t *testing.T) {
+	runScenarios(t, scenario{"a late data loss aborts the undo", func(t *testing.T) {
 		c.upgrade(t)
 		c.awaitComplete(t)
 		_, _, release := c.holdAt(t, model.OpMajorFence, func() {
@@ -336,7 +336,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		c.awaitWith(t, longWait, "the new version serves again", c.settledOn(c.next))
 		c.expect(t, "select count(*) from cache", "1")
 		c.awaitLosses(t, "without a usable key in database shop (public.keyless)")
-	}}, scenario{"the application is never refused", func(t *testing.T) {
+	}}, scenario{"the application's statements never fail", func(t *testing.T) {
 		for _, sql := range []string{
 			"update documents set body = '[]'",
 			"set role clerk; update loses_key set n = 1; alter table loses_key drop constraint loses_key_pkey; update loses_key set n = 2",
@@ -355,7 +355,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		c.awaitLosses(t, "public.documents, public.loses_key, public.loses_identity", "new table public.fresh",
 			"altered table public.orders", "refreshed or altered materialized view public.totals", "(large objects)",
 			"new role auditor", "new database plain", "dropped database doomed", "(capture)", "public.cache")
-	}}, scenario{"the undo needs consent", func(t *testing.T) {
+	}}, scenario{"a lossy undo needs confirmation", func(t *testing.T) {
 		if m := c.undo(t, false); m.In(model.MajorUndone) || containsAll(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
 			t.Fatalf("the upgrade is in phase %s: %s", m.Phase, m.Reason)
 		}
@@ -374,7 +374,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		c.killHost(t, lost)
 		m := c.undo(t, true)
 		if !m.Undo.Alone {
-			t.Errorf("the undo did not do without the primary: %+v", m)
+			t.Errorf("the undo was not marked as running without the primary: %+v", m)
 		}
 		c.acknowledgedOrders(t)
 		c.startHost(t, lost)
@@ -384,7 +384,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 	}})
 }
 
-// A reserve that can no longer follow says so, and releasing it leaves an ordinary cluster.
+// A reserve that can no longer replicate reports that. Releasing it leaves an ordinary cluster.
 func TestMajorReserveRelease(t *testing.T) {
 	c := newUndoTest(t, func(*model.Document) {})
 	// This table is too large to be compared, so the statistics alone must show that it is intact.

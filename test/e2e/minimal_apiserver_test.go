@@ -31,7 +31,7 @@ type minimalHosts struct {
 	work    sync.WaitGroup
 
 	mu          sync.Mutex
-	least, most int // hosts that ran at a time, since reset
+	least, most int // running hosts since the last takeCounts
 }
 
 var _ minimal.Hosts = (*minimalHosts)(nil)
@@ -63,14 +63,14 @@ func (m *minimalHosts) Stop(address string) error {
 	if pid == 0 {
 		return fmt.Errorf("no agent runs on %s", name)
 	}
-	// It is the host that stops, whatever its agent ends with.
+	// The marker stops the host regardless of the agent's exit status.
 	if err := os.WriteFile(filepath.Join(m.process.Base, name, "stop"), nil, 0o600); err != nil {
 		return err
 	}
 	return syscall.Kill(pid, syscall.SIGTERM)
 }
 
-// count keeps counting what runs until ctx ends.
+// count samples the number of running hosts until ctx is done.
 func (m *minimalHosts) count(ctx context.Context) {
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
@@ -84,8 +84,8 @@ func (m *minimalHosts) count(ctx context.Context) {
 	}
 }
 
-// sample counts under the lock, so that what it saw before counted was asked
-// is not told of the time after.
+// sample counts under the lock, so that a count taken before takeCounts is not attributed to the
+// next period.
 func (m *minimalHosts) sample() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -93,7 +93,7 @@ func (m *minimalHosts) sample() {
 	m.least, m.most = min(m.least, n), max(m.most, n)
 }
 
-// takeCounts returns how many hosts ran at least and at most since it was last asked.
+// takeCounts returns the minimum and maximum number of running hosts since the last call.
 func (m *minimalHosts) takeCounts() (least, most int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -102,9 +102,8 @@ func (m *minimalHosts) takeCounts() (least, most int) {
 	return least, most
 }
 
-// An api-server that counts what runs at the moment, makes the difference anew
-// at each call and stops hosts of its own choice: there are never more hosts
-// than were wanted, nor fewer than were left.
+// The minimal api-server keeps no state: on each call it counts the running hosts, and starts or
+// stops arbitrary ones. The number of hosts must still stay between the old and new size.
 func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	t.Parallel()
 	c := newDemoCluster(t, "cluster: {dead_after: 3s}\nleave_on_terminate: true\nsource: {poll_interval: 200ms}\n")
@@ -125,7 +124,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	hosts.work.Go(func() { hosts.count(ctx) })
 	t.Cleanup(cancel)
 	c.Doc = model.Document{Nodes: 3, Generation: 1}
-	c.Doc.Database.Version = demodb.DefaultVersion // which no document names
+	c.Doc.Database.Version = demodb.DefaultVersion // used if the desired state names none
 	phase := func(t *testing.T, least, most int) model.Report {
 		t.Helper()
 		r := c.settle(t)
@@ -141,7 +140,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			return nil
 		})
 		if l, u := hosts.takeCounts(); l < least || u > most {
-			t.Errorf("%d to %d hosts ran, want %d to %d; asked for: %v\n%s", l, u, least, most, api.Requests(), harness.EventLog(r))
+			t.Errorf("%d to %d hosts ran, want %d to %d; requests: %v\n%s", l, u, least, most, api.Requests(), harness.EventLog(r))
 		}
 		return r
 	}
@@ -160,7 +159,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 				}
 			}
 			c.killHost(t, victim.Name)
-			c.await(t, "it is replaced", func(r model.Report) error {
+			c.await(t, "the lost node is replaced", func(r model.Report) error {
 				if _, ok := r.State.Members[victim.ID]; ok {
 					return fmt.Errorf("%s is still a member", victim.Name)
 				}
@@ -169,16 +168,16 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			phase(t, 2, 3)
 			c.awaitWrites(t)
 		}},
-		{"the primary's host too, without a person", func(t *testing.T) {
+		{"the primary's host is replaced automatically", func(t *testing.T) {
 			c.await(t, "failover is automatic", func(r model.Report) error {
 				if l := r.State.Primary.Lease; l == nil || !l.Enforced {
-					return errors.New("it is not in force yet")
+					return errors.New("automatic failover is not active yet")
 				}
 				return nil
 			})
 			r := c.settle(t)
 			c.killHost(t, r.State.Members[r.State.Primary.Node].Name)
-			c.await(t, "it is replaced", func(now model.Report) error {
+			c.await(t, "the lost node is replaced", func(now model.Report) error {
 				if _, ok := now.State.Members[r.State.Primary.Node]; ok {
 					return errors.New("the primary that was killed is still a member")
 				}
@@ -187,27 +186,27 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			phase(t, 2, 3)
 			c.awaitWrites(t)
 		}},
-		{"three become four", func(t *testing.T) {
+		{"scale from three to four nodes", func(t *testing.T) {
 			api.SetDocument(numberReplicas(4))
 			c.Doc.Nodes, c.Doc.Generation = 4, 2
 			phase(t, 3, 4)
 			c.awaitWrites(t)
 		}},
-		{"four become two", func(t *testing.T) {
+		{"scale from four to two nodes", func(t *testing.T) {
 			api.SetDocument(numberReplicas(2))
 			c.Doc.Nodes, c.Doc.Generation = 2, 3
 			phase(t, 2, 4)
 			c.awaitWrites(t)
 		}},
-		{"a document that cannot be read", func(t *testing.T) {
+		{"a malformed desired state", func(t *testing.T) {
 			c.checkDocumentIgnored(t, api, []byte("\x00{nodes: [garbage"), func(r model.Report) error {
 				if r.State.Refused == nil {
-					return errors.New("it is not refused")
+					return errors.New("the desired state has not been refused")
 				}
 				return nil
 			})
 		}},
-		{"a document that is too large", func(t *testing.T) {
+		{"an oversized desired state", func(t *testing.T) {
 			large := append(numberReplicas(3), slices.Repeat([]byte(" "), 1<<20)...)
 			c.checkDocumentIgnored(t, api, large, func(r model.Report) error {
 				for _, w := range r.Decision.Waits {
@@ -215,10 +214,10 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 						return nil
 					}
 				}
-				return errors.New("nobody says that it cannot be fetched")
+				return errors.New("no wait reports that the desired state cannot be fetched")
 			})
 		}},
-		{"the next good document", func(t *testing.T) {
+		{"a valid desired state afterwards", func(t *testing.T) {
 			api.SetDocument([]byte("generation: 9\nnodes: 2\n"))
 			c.Doc.Generation = 9
 			phase(t, 2, 2)
@@ -227,14 +226,14 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// checkDocumentIgnored serves something that is no document, waits until the cluster says
-// so, and sees that nothing else came of it.
-func (c *localCluster) checkDocumentIgnored(t *testing.T, api *minimal.Server, raw []byte, said harness.Condition) {
+// checkDocumentIgnored serves an invalid desired state, waits until the cluster reports it, and
+// checks that nothing else has changed.
+func (c *localCluster) checkDocumentIgnored(t *testing.T, api *minimal.Server, raw []byte, reported harness.Condition) {
 	t.Helper()
 	before := c.settle(t)
 	api.SetDocument(raw)
-	after := c.await(t, "it is told", func(r model.Report) error {
-		if err := said(r); err != nil {
+	after := c.await(t, "the cluster reports the invalid desired state", func(r model.Report) error {
+		if err := reported(r); err != nil {
 			return err
 		}
 		return c.idle()(r)

@@ -13,9 +13,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Agents of the release and of this build work in one cluster, whichever leads, while every
-// database is written to: each leader carries the databases to another version. Then the agents
-// of the release carry themselves to this build, and nothing is lost.
+// Agents of an older release and of this build share a cluster under writes. Each in turn leads a
+// database upgrade. Then the older agents upgrade themselves to this build without data loss.
 func TestMixedAgentVersions(t *testing.T) {
 	t.Parallel()
 	theirs, ours := releasedAgent(t), harness.BuildAgent(t, nextAgent)
@@ -37,29 +36,29 @@ func TestMixedAgentVersions(t *testing.T) {
 		c.setVersion(t, smallDemoVersion(1+i))
 		c.publish(t)
 		r := c.settle(t)
-		t.Logf("with %s leading, whose agent is %s, databases were carried to %s", name, harness.StatusOf(t, r, name).Agent.Version, c.Doc.Database.Version)
+		t.Logf("with leader %s (agent %s), the databases were upgraded to %s", name, harness.StatusOf(t, r, name).Agent.Version, c.Doc.Database.Version)
 	}
 	m.switchAgent(t, hosts[0], theirs)
 
 	before, at := c.awaitFailoverReady(t), time.Now()
 	if before.State.Format != format {
-		t.Errorf("the state format rose from %d to %d beside older agents", format, before.State.Format)
+		t.Errorf("the state format was raised from %d to %d although older agents remain", format, before.State.Format)
 	}
 	c.offerAgent(t, nextAgent, ours)
 	c.Doc.Agent.Version = nextAgent
 	c.publish(t)
 	r := c.settle(t)
 	harness.CheckAgentVersion(t, r, nextAgent)
-	c.await(t, "the state format rises", harness.FormatIs(state.Format))
+	c.await(t, "the state format is raised", harness.FormatIs(state.Format))
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
-	t.Logf("the agents carried themselves to this build in %s; the longest time without a write was %s", time.Since(at).Round(10*time.Millisecond), rec.Gap(at).Round(time.Millisecond))
+	t.Logf("the agents upgraded themselves to this build in %s; the longest time without a write was %s", time.Since(at).Round(10*time.Millisecond), rec.Gap(at).Round(time.Millisecond))
 	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }
 
-// mixedAgents is a cluster whose hosts have different programs as their agents.
+// mixedAgents is a cluster whose hosts run different agent versions.
 type mixedAgents struct {
 	*localCluster
 	programs map[string]string // by host
@@ -69,7 +68,7 @@ type mixedAgents struct {
 	writes   *harness.Recorder
 }
 
-// switchAgent has another program be the agent of a host, whose database goes on.
+// switchAgent replaces a host's agent with another program. The database keeps running.
 func (m mixedAgents) switchAgent(t *testing.T, name, program string) {
 	t.Helper()
 	m.programs[name] = program
@@ -77,14 +76,14 @@ func (m mixedAgents) switchAgent(t *testing.T, name, program string) {
 	m.startAndAwait(t, name)
 }
 
-// startAndAwait starts the agent of a host that was stopped.
+// startAndAwait starts a stopped agent, and waits until automatic failover is active.
 func (m mixedAgents) startAndAwait(t *testing.T, name string) {
 	t.Helper()
 	m.start(t, name)
 	m.await(t, name+" is back", m.failoverArmed())
 }
 
-// start starts a host's own program as its agent.
+// start starts the agent program that is assigned to a host.
 func (m mixedAgents) start(t *testing.T, name string) {
 	t.Helper()
 	all := m.Cluster.Program
@@ -93,17 +92,17 @@ func (m mixedAgents) start(t *testing.T, name string) {
 	m.Cluster.Program = all
 }
 
-// makeLeader has the agent of a host lead Raft. It cannot beside the primary, and it does once those of
-// both others cannot.
+// makeLeader makes a host's agent the Raft leader. The leader avoids the primary's node, so it is
+// enough to move the primary away and to stop the current leader.
 func (m mixedAgents) makeLeader(t *testing.T, name string) {
 	t.Helper()
-	r := m.await(t, "all is well", m.failoverArmed())
+	r := m.await(t, "automatic failover is active", m.failoverArmed())
 	if harness.PrimaryHost(r) == name {
 		to := harness.Replicas(r)[0]
 		m.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
 		r = m.await(t, to+" is the primary", func(r model.Report) error {
 			if harness.PrimaryHost(r) != to {
-				return errors.New("it is not")
+				return errors.New("not yet")
 			}
 			return m.failoverArmed()(r)
 		})
@@ -113,9 +112,9 @@ func (m mixedAgents) makeLeader(t *testing.T, name string) {
 		return
 	}
 	m.stopAgent(t, leader)
-	m.await(t, name+" leads", func(r model.Report) error {
+	m.await(t, name+" is the Raft leader", func(r model.Report) error {
 		if now := harness.NameOf(r, r.View.Self); now != name {
-			return fmt.Errorf("%s leads", now)
+			return fmt.Errorf("%s is the Raft leader", now)
 		}
 		return nil
 	})

@@ -15,7 +15,7 @@ import (
 	"ferryman/model"
 )
 
-// releasedAgent is the agent of the release that this build has to get on with.
+// releasedAgent returns the agent of the older release with which this build must be compatible.
 func releasedAgent(t *testing.T) string {
 	t.Helper()
 	program := os.Getenv("FERRYMAN_RELEASED")
@@ -25,15 +25,14 @@ func releasedAgent(t *testing.T) string {
 	return program
 }
 
-// Three agents of this build start with the data directories that those of the release left.
-// Nothing is lost, and the cluster goes on.
+// Agents of this build start on data directories from an older release, without data loss.
 func TestStartsFromOlderReleaseData(t *testing.T) {
 	t.Parallel()
 	c, was := startFromSavedCluster(t, smallDemo{})
 	c.checkResumesFrom(t, was, smallDemoVersion(1))
 }
 
-// The same with Redis, of which the release had snapshots alone: each instance gets its log.
+// The older release ran Redis with RDB snapshots only. Each instance must now get an AOF.
 func TestRedisStartsFromOlderReleaseData(t *testing.T) {
 	t.Parallel()
 	eng := realRedis(t)
@@ -42,27 +41,27 @@ func TestRedisStartsFromOlderReleaseData(t *testing.T) {
 	c.checkResumesFrom(t, was, next)
 	for _, m := range was.State.Members {
 		if logs, _ := filepath.Glob(filepath.Join(c.hostDir(m.Name), "db", "appendonlydir", "*.aof")); len(logs) == 0 {
-			t.Errorf("%s has no log of commands", m.Name)
+			t.Errorf("%s has no AOF", m.Name)
 		}
 	}
 }
 
-// checkResumesFrom wants the cluster to be what it was, with all that was written; then it is
-// written to, and its database is upgraded.
+// checkResumesFrom checks that the cluster has its saved state and data, and then upgrades its
+// database under writes.
 func (c *localCluster) checkResumesFrom(t *testing.T, was savedCluster, version string) {
 	r := c.await(t, "the cluster is back", func(r model.Report) error {
 		if p := r.State.Primary; p.Epoch == 0 || !r.View.Nodes[p.Node].Reachable {
-			return errors.New("its primary does not answer")
+			return errors.New("the primary is unreachable")
 		}
 		return c.idle()(r)
 	})
 	for what, pair := range map[string][2]any{
-		"cluster":           {r.State.Cluster, was.State.Cluster},
-		"accepted document": {r.State.Accepted, was.State.Accepted},
-		"rollout":           {r.State.Rollout, was.State.Rollout},
-		"earlier rollouts":  {r.State.Past, was.State.Past},
-		"pause":             {r.State.Paused, was.State.Paused},
-		"members":           {identities(r.State), identities(was.State)},
+		"cluster":          {r.State.Cluster, was.State.Cluster},
+		"desired state":    {r.State.Accepted, was.State.Accepted},
+		"rollout":          {r.State.Rollout, was.State.Rollout},
+		"earlier rollouts": {r.State.Past, was.State.Past},
+		"pause":            {r.State.Paused, was.State.Paused},
+		"members":          {identities(r.State), identities(was.State)},
 	} {
 		if !reflect.DeepEqual(pair[0], pair[1]) {
 			t.Errorf("%s: got %s\nwant %s", what, asJSON(pair[0]), asJSON(pair[1]))
@@ -80,7 +79,7 @@ func (c *localCluster) checkResumesFrom(t *testing.T, was savedCluster, version 
 	c.checkSavedKeys(t, was)
 }
 
-// checkSavedKeys wants the primary to have every key that the release was acknowledged.
+// checkSavedKeys checks that the primary has every key that was written under the older release.
 func (c *localCluster) checkSavedKeys(t *testing.T, was savedCluster) {
 	t.Helper()
 	var keys []string
@@ -98,11 +97,11 @@ func (c *localCluster) checkSavedKeys(t *testing.T, was savedCluster) {
 		}
 	}
 	if lost > 0 || len(keys) == 0 {
-		t.Errorf("of %d keys of the release %d are lost", len(keys), lost)
+		t.Errorf("of %d keys written under the older release, %d are lost", len(keys), lost)
 	}
 }
 
-// identities are what never changes of members.
+// identities returns the attributes of each member that never change.
 func identities(s model.State) map[model.NodeID]string {
 	out := map[model.NodeID]string{}
 	for id, m := range s.Members {

@@ -16,26 +16,26 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Agents are restarted, and Raft's leader is stopped and killed, beside a
-// primary that takes every write meanwhile.
+// The primary accepts every write while agents are restarted and the Raft leader is stopped or
+// killed.
 func TestAgentRestartsDoNotInterruptWrites(t *testing.T) {
 	t.Parallel()
-	// Raft's timings follow the lease: with a longer one nothing is lost only
-	// because the machine is busy.
+	// Raft's timeouts are derived from the lease. A long lease avoids spurious failovers on a busy
+	// machine.
 	c, rec := startRecordedWith(t, smallDemo{}, 10*time.Second, keepLostHosts, openDemodb)
 	for _, s := range []struct {
 		name string
 		do   func(t *testing.T, leader string)
 	}{
-		{"the agent of Raft's leader stops", func(t *testing.T, leader string) {
+		{"the Raft leader's agent is stopped", func(t *testing.T, leader string) {
 			c.stopAgent(t, leader)
 			c.restartAgent(t, leader)
 		}},
-		{"the agent of Raft's leader is killed", func(t *testing.T, leader string) {
+		{"the Raft leader's agent is killed", func(t *testing.T, leader string) {
 			c.killAgent(t, leader)
-			c.await(t, "another leads", func(r model.Report) error {
+			c.await(t, "a new Raft leader is elected", func(r model.Report) error {
 				if harness.NameOf(r, r.View.Self) == leader {
-					return fmt.Errorf("%s leads, which was killed", leader)
+					return fmt.Errorf("the killed %s is still reported as the leader", leader)
 				}
 				return nil
 			})
@@ -54,19 +54,19 @@ func TestAgentRestartsDoNotInterruptWrites(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// checkPrimaryUnaffected does something to agents. No database is started again, the
-// primary stays, and it refuses no write and leaves none open.
+// checkPrimaryUnaffected runs do, and checks that no database restarted, the primary did not
+// change, and every write was acknowledged.
 func (c *localCluster) checkPrimaryUnaffected(t *testing.T, rec *harness.Recorder, do func(t *testing.T, leader string)) {
 	before, began := c.awaitFailoverReady(t), time.Now()
 	do(t, harness.NameOf(before, before.View.Self))
-	// The longer lease that a rollout takes runs for half a minute after it.
+	// A rollout extends the lease for 30 seconds afterwards, so do not wait for failoverReady.
 	after := c.await(t, "all agents are back", c.failoverArmed())
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("the epoch is %d, and before it was %d\n%s", got, want, harness.EventLog(after))
 	}
 	for _, name := range harness.Names(after) {
 		if got, want := harness.StartID(t, after, name), harness.StartID(t, before, name); got != want {
-			t.Errorf("the database of %s runs as %s, before as %s\n%s", name, got, want, harness.EventLog(after))
+			t.Errorf("the database on %s has start ID %s, and had %s\n%s", name, got, want, harness.EventLog(after))
 		}
 	}
 	writes := rec.Written()
@@ -79,16 +79,16 @@ func (c *localCluster) checkPrimaryUnaffected(t *testing.T, rec *harness.Recorde
 	rec.CheckEpochs(t)
 }
 
-// The api-server is permanently lost: the cluster stays as it is, replaces its
-// primary without it, and says that it waits with the host.
+// Without the api-server, the cluster keeps running and still fails over. It reports that it cannot
+// get a replacement host.
 func TestFailoverWithoutAPIServer(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecorded(t, "cluster: {dead_after: 3s}\n")
 	before := c.awaitFailoverReady(t)
 	c.killAPIServer(t)
-	alone := c.await(t, "it is told that the api-server is gone", func(r model.Report) error {
+	alone := c.await(t, "the planner reports that the api-server is unreachable", func(r model.Report) error {
 		if !hasWait(r, "leader", "source") {
-			return errors.New("it is not")
+			return errors.New("not yet")
 		}
 		return c.failoverReady()(r)
 	})
@@ -100,12 +100,12 @@ func TestFailoverWithoutAPIServer(t *testing.T) {
 	c.killHost(t, lost.Name)
 	c.awaitNewPrimary(t, rec, alone)
 	t.Logf("without an api-server, longest write gap %s", rec.Gap(began).Round(time.Millisecond))
-	c.await(t, "it says that another host cannot be had", func(r model.Report) error {
+	c.await(t, "the planner reports that it cannot get a new host", func(r model.Report) error {
 		if _, there := r.State.Members[lost.ID]; !there || len(r.State.Members) != 3 {
-			t.Fatalf("%s was given up although nobody could give another host\n%s", lost.Name, harness.EventLog(r))
+			t.Fatalf("%s was removed although no replacement host was available\n%s", lost.Name, harness.EventLog(r))
 		}
 		if !hasWait(r, "leader", "hosts") {
-			return errors.New("it does not")
+			return errors.New("the condition does not hold yet")
 		}
 		return nil
 	})
@@ -128,8 +128,8 @@ func TestPrimaryIsReadOnlyWithoutQuorum(t *testing.T) {
 	c, rec := startRecorded(t, keepLostHosts)
 	for _, s := range []struct {
 		name    string
-		primary bool // its agent is the one that is left
-	}{{"the primary's agent is left", true}, {"another one's agent is left", false}} {
+		primary bool // the surviving agent is the primary's
+	}{{"only the primary's agent survives", true}, {"only a replica's agent survives", false}} {
 		if !t.Run(s.name, func(t *testing.T) { c.loseAgentQuorum(t, rec, s.primary) }) {
 			return
 		}
@@ -156,10 +156,10 @@ func (c *localCluster) loseAgentQuorum(t *testing.T, rec *harness.Recorder, prim
 	}
 	c.signal(t, hung, syscall.SIGSTOP)
 	c.killAgent(t, killed)
-	harness.Fast.Until(t, "the primary's database takes no writes", func() error {
+	harness.Fast.Until(t, "the primary becomes read-only", func() error {
 		st, err := db.Status(t.Context())
 		if err == nil && st.Writable {
-			err = errors.New("it does")
+			err = errors.New("it is still writable")
 		}
 		return err
 	})
@@ -169,26 +169,26 @@ func (c *localCluster) loseAgentQuorum(t *testing.T, rec *harness.Recorder, prim
 	}
 	for _, name := range harness.Replicas(before) {
 		if _, err := c.process(name, databaseProcess); err != nil {
-			t.Errorf("a replica ended: %v", err)
+			t.Errorf("a replica has exited: %v", err)
 		}
 	}
-	harness.Fast.Until(t, "the agent that is left says why and what to do", func() error {
+	harness.Fast.Until(t, "the surviving agent reports the cause and the remedy", func() error {
 		l, err := c.localReport(t.Context(), left)
 		if err != nil {
 			return err
 		}
 		if l.Leader.ID != "" {
-			return fmt.Errorf("it believes to know a leader, %s", l.Leader.Name)
+			return fmt.Errorf("the agent still reports %s as the leader", l.Leader.Name)
 		}
 		if lease := l.State.Primary.Lease; lease == nil || !lease.Enforced {
-			return fmt.Errorf("it does not know that the primary needs a lease: %+v", lease)
+			return fmt.Errorf("the agent does not know that the lease is enforced: %+v", lease)
 		}
 		text := strings.Join(l.Status.Problems, "; ")
 		if primary && (!strings.Contains(text, "expired") || !strings.Contains(text, "majority") || !strings.Contains(text, "check the network")) {
-			return fmt.Errorf("its problems are %q", text)
+			return fmt.Errorf("the agent's problems are %q", text)
 		}
 		if _, err := c.Cluster.Ask(t.Context(), left); err == nil || !strings.Contains(err.Error(), "leader") {
-			return fmt.Errorf("asked for the cluster it says %v, want that it knows no leader", err)
+			return fmt.Errorf("a request for the cluster's report returned %v, want an error about the missing leader", err)
 		}
 		return nil
 	})

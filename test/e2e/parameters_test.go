@@ -13,9 +13,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Parameters hold on every host from its first start on. Those that Redis does not
-// start with are refused before anything is touched, or taken back where only the
-// start itself can tell, and a corrected document has its way each time.
+// Parameters apply on every host from its first start. Invalid ones are refused by the preflight
+// check, or rolled back if only a real start reveals them. A corrected desired state then succeeds.
 func TestRedisParameterChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realRedis(t), "")
@@ -47,7 +46,7 @@ func TestRedisParameterChanges(t *testing.T) {
 				return nil
 			}
 		}
-		return errors.New("no step says so")
+		return errors.New("no start step has failed for that reason")
 	})
 	set(map[string]string{"databases": "20", "maxmemory": "1gb", "notify-keyspace-events": ""})
 	holds("databases", "20")
@@ -57,7 +56,7 @@ func TestRedisParameterChanges(t *testing.T) {
 
 	before := c.settle(t)
 	set(map[string]string{"databases": "20", "maxmemory": "much", "notify-keyspace-events": ""})
-	c.await(t, "a preflight refuses it", func(r model.Report) error {
+	c.await(t, "a preflight check refuses the parameter", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if w.Code == "preflight" && strings.Contains(w.Reason, "maxmemory: argument must be a memory value") {
 				return nil
@@ -70,13 +69,14 @@ func TestRedisParameterChanges(t *testing.T) {
 	after := c.settle(t)
 	for _, name := range harness.Names(before) {
 		if harness.StartID(t, before, name) != harness.StartID(t, after, name) {
-			t.Errorf("the database of %s was started again", name)
+			t.Errorf("the database on %s was restarted", name)
 		}
 	}
 
-	// There is no such directory: a trial has a socket of its own.
+	// This directory does not exist. The preflight check misses that, because it uses its own
+	// socket.
 	set(map[string]string{"databases": "20", "maxmemory": "2gb", "unixsocket": "/nowhere/redis.sock"})
-	c.await(t, "it is taken back", harness.RolloutIs(model.PartDatabase, model.PartReverted))
+	c.await(t, "the rollout is rolled back", harness.RolloutIs(model.PartDatabase, model.PartReverted))
 	set(map[string]string{"databases": "24", "maxmemory": "2gb"})
 	holds("databases", "24")
 	c.checkWrites(t)

@@ -16,10 +16,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// partitionAllHosts cuts all hosts off from each other for 17 s, but not from clients.
-// No majority is left to give the primary its lease. It takes no more writes then,
-// and is read from all the while; and once the others are back the same process
-// takes writes again, with everything that it ever took, though nobody else had it.
+// partitionAllHosts partitions all hosts from each other for 17 s, but not from the clients.
+// Without a quorum the lease expires, and the primary serves only reads. Afterwards the same
+// process accepts writes again, and has kept even those that no replica received.
 func (d *partitionTest) partitionAllHosts(t *testing.T) {
 	before, c := d.begin(t)
 	addr, began := serviceAddress(before, before.State.Primary.Node), time.Now()
@@ -34,17 +33,17 @@ func (d *partitionTest) partitionAllHosts(t *testing.T) {
 	for ; time.Since(began) < 17*time.Second; reads++ {
 		ctx, cancel := context.WithTimeout(t.Context(), harness.WriteTimeout)
 		err := reader.DBSize(ctx).Err()
-		// The guard closes all connections twice, for clients to look for the primary anew.
+		// The guard closes all connections twice, to make clients look up the primary again.
 		if (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) && disconnects < 2 {
 			disconnects, err = disconnects+1, reader.DBSize(ctx).Err()
 		}
 		if err != nil {
-			t.Errorf("read %s after the cut: %v", time.Since(began), err)
+			t.Errorf("a read %s after the partition failed: %v", time.Since(began), err)
 		}
 		cancel()
-		time.Sleep(5 * time.Millisecond) // the reader's pace
+		time.Sleep(5 * time.Millisecond) // limits the rate of reads
 	}
-	d.faultCounts["all from each other"] += d.heal(t)
+	d.faultCounts["all hosts are isolated"] += d.heal(t)
 	after := d.awaitFailoverReady(t)
 	if now, err := d.process(c.primary, databaseProcess); err != nil || now.Pid != database.Pid || after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("process %d was the primary of epoch %d; now it is %v, %v, and the epoch is %d\n%s", database.Pid, before.State.Primary.Epoch, now, err, after.State.Primary.Epoch, harness.EventLog(after))
@@ -53,14 +52,14 @@ func (d *partitionTest) partitionAllHosts(t *testing.T) {
 	writes = slices.DeleteFunc(writes, func(w harness.Attempt) bool { return w.Sent.Before(began) || !w.Succeeded() })
 	alone := 0
 	for i := range writes {
-		if writes[i].Outcome == harness.Accepted { // by it alone: none of those may be lost either
+		if writes[i].Outcome == harness.Accepted { // unreplicated, but must not be lost either
 			writes[i].Outcome, alone = harness.Acknowledged, alone+1
 		}
 	}
 	if alone == 0 || reads == 0 {
-		t.Errorf("%d writes were taken by the primary alone, and it was read %d times: the cut shows nothing", alone, reads)
+		t.Errorf("the partition tested nothing: %d unreplicated writes and %d reads", alone, reads)
 	}
 	d.checkNoDataLoss(t, writes)
-	t.Logf("%d writes since the cut, %d of them taken by the primary alone, %d reads; longest write gap %s", len(writes), alone, reads, harness.Gap(writes, harness.Acknowledged, began, time.Now()).Round(time.Millisecond))
+	t.Logf("%d writes since the partition, %d of them unreplicated, %d reads; longest write gap %s", len(writes), alone, reads, harness.Gap(writes, harness.Acknowledged, began, time.Now()).Round(time.Millisecond))
 	d.CheckEpochs(t)
 }

@@ -19,42 +19,42 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// One cluster has its network cut in every way, while a client that is not cut
-// off writes to every instance: also to a primary that has lost all others.
+// One cluster goes through every kind of partition, while a client that reaches all instances
+// writes to each, including an isolated primary.
 func TestNetworkPartitions(t *testing.T) {
 	d := newPartitionTest(t, smallDemo{}, openDemodb, "")
 	d.checkNamespaces(t)
 	d.run(t, "the primary's host is lost", func(t *testing.T) { d.losePrimaryHost(t) })
-	d.run(t, "the host of the primary and Raft's leader is lost", d.losePrimaryAndLeader)
-	d.run(t, "the primary's cable is pulled", d.unplugPrimary)
+	d.run(t, "the host of both the primary and the Raft leader is lost", d.losePrimaryAndLeader)
+	d.run(t, "the primary's network link goes down", d.unplugPrimary)
 	for _, s := range []partitionCase{
-		{"the primary from all", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary from Raft's leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
-		{"the primary cannot send to Raft's leader", func(c hostRoles) []link { return from(c.primary, c.leader) }, failsOver},
-		{"the primary cannot hear Raft's leader", func(c hostRoles) []link { return to(c.primary, c.leader) }, failsOver},
+		{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
+		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
+		{"the primary cannot send to the Raft leader", func(c hostRoles) []link { return from(c.primary, c.leader) }, failsOver},
+		{"the primary cannot receive from the Raft leader", func(c hostRoles) []link { return to(c.primary, c.leader) }, failsOver},
 		{"the primary cannot send", func(c hostRoles) []link { return from(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary cannot hear", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"Raft's leader from all", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
-		{"Raft's leader cannot send", func(c hostRoles) []link { return from(c.leader, c.primary, c.third) }, primaryStays},
-		{"Raft's leader cannot hear", func(c hostRoles) []link { return to(c.leader, c.primary, c.third) }, primaryStays},
-		{"the third from the primary and Raft's leader", func(c hostRoles) []link { return between(c.third, c.primary, c.leader) }, primaryStays},
-		{"the third from the primary", func(c hostRoles) []link { return between(c.third, c.primary) }, primaryStays},
-		{"the third from Raft's leader", func(c hostRoles) []link { return between(c.third, c.leader) }, primaryStays},
-		{"clients from the primary", func(c hostRoles) []link { return between(clients, c.primary) }, primaryStaysUnreachable},
-		{"the api-server from all", func(c hostRoles) []link { return between(apiServer, c.primary, c.leader, c.third) }, primaryStays},
-		{"the primary and the api-server from all", func(c hostRoles) []link {
+		{"the primary cannot receive", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
+		{"the Raft leader is isolated", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
+		{"the Raft leader cannot send", func(c hostRoles) []link { return from(c.leader, c.primary, c.third) }, primaryStays},
+		{"the Raft leader cannot receive", func(c hostRoles) []link { return to(c.leader, c.primary, c.third) }, primaryStays},
+		{"the third node is isolated", func(c hostRoles) []link { return between(c.third, c.primary, c.leader) }, primaryStays},
+		{"the third node is partitioned from the primary", func(c hostRoles) []link { return between(c.third, c.primary) }, primaryStays},
+		{"the third node is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.third, c.leader) }, primaryStays},
+		{"clients are partitioned from the primary", func(c hostRoles) []link { return between(clients, c.primary) }, primaryStaysUnreachable},
+		{"the api-server is isolated", func(c hostRoles) []link { return between(apiServer, c.primary, c.leader, c.third) }, primaryStays},
+		{"the primary and the api-server are isolated", func(c hostRoles) []link {
 			return append(between(c.primary, c.leader, c.third), between(apiServer, c.primary, c.leader, c.third)...)
 		}, failsOverWithPreservedData},
 	} {
 		d.run(t, s.name, func(t *testing.T) { d.partition(t, s) })
 	}
-	d.run(t, "the primary flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.primary }) })
-	d.run(t, "Raft's leader flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.leader }) })
+	d.run(t, "the primary's network flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.primary }) })
+	d.run(t, "the Raft leader's network flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.leader }) })
 	d.verify(t)
 }
 
-// The same with Redis, which takes writes that no replica has: a second primary
-// would be seen at once. What a replica had, as WAIT said, is not lost.
+// Redis accepts writes without a replica, so a split brain would show at once. No write that WAIT
+// confirmed may be lost.
 func TestNetworkPartitionsWithRedis(t *testing.T) {
 	eng := realRedis(t)
 	file := filepath.Join(t.TempDir(), "password")
@@ -63,22 +63,22 @@ func TestNetworkPartitionsWithRedis(t *testing.T) {
 	}
 	d := newPartitionTest(t, harness.AuthRedis{Engine: eng}, harness.OpenAuthRedis, fmt.Sprintf("database: {password_file: %q}\n", file))
 	d.volatile = true
-	d.run(t, "all from each other", d.partitionAllHosts)
+	d.run(t, "all hosts are isolated", d.partitionAllHosts)
 	for _, s := range []partitionCase{
-		{"the primary from all", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary from Raft's leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
+		{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
+		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
 		{"the primary cannot send", func(c hostRoles) []link { return from(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary cannot hear", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"Raft's leader from all", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
+		{"the primary cannot receive", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
+		{"the Raft leader is isolated", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
 	} {
 		d.run(t, s.name, func(t *testing.T) { d.partition(t, s) })
 	}
-	d.run(t, "the primary flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.primary }) })
+	d.run(t, "the primary's network flaps", func(t *testing.T) { d.flap(t, func(c hostRoles) string { return c.primary }) })
 	d.run(t, "the primary's host is lost", func(t *testing.T) { d.losePrimaryHost(t) })
 	d.verify(t)
 }
 
-// How long nobody can write, by the length of the lease.
+// This test measures write downtime after a partition and a host loss, for two lease lengths.
 func TestLeaseLengthDowntimeBenchmark(t *testing.T) {
 	d := newPartitionTest(t, smallDemo{}, openDemodb, "")
 	for _, ttl := range []time.Duration{5 * time.Second, 2 * time.Second} {
@@ -87,27 +87,27 @@ func TestLeaseLengthDowntimeBenchmark(t *testing.T) {
 		d.restartAllAgents(t)
 		var cut, lost gaps
 		for range harness.Rounds(1, 3) {
-			cut = append(cut, d.partition(t, partitionCase{"the primary from all", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData}))
+			cut = append(cut, d.partition(t, partitionCase{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData}))
 			lost = append(lost, d.losePrimaryHost(t))
 		}
-		t.Logf("lease of %s: the primary is cut off: %s", ttl, cut)
-		t.Logf("lease of %s: its host is lost: %s", ttl, lost)
+		t.Logf("lease of %s: the primary is isolated: %s", ttl, cut)
+		t.Logf("lease of %s: the primary's host is lost: %s", ttl, lost)
 	}
 	d.verify(t)
 }
 
-// partitionTest is a cluster on a network that is cut, and its client.
+// partitionTest is a cluster on a network that can be partitioned, with a recorder.
 type partitionTest struct {
 	*localCluster
 	lan
 	*harness.Recorder
-	// volatile databases leave nothing behind that could be set aside.
+	// volatile databases leave no diverged data directory to preserve.
 	volatile    bool
 	scenarios   int
-	faultCounts map[string]int // packets lost, by what was cut
+	faultCounts map[string]int // dropped packets or occurrences, by fault
 }
 
-// hostRoles are the hosts by their parts.
+// hostRoles names the three hosts by their current role.
 type hostRoles struct{ primary, leader, third string }
 
 func newPartitionTest(t *testing.T, eng sandbox.Engine, open func(addr string) harness.Putter, configuration string) *partitionTest {
@@ -121,8 +121,8 @@ func newPartitionTest(t *testing.T, eng sandbox.Engine, open func(addr string) h
 	return &partitionTest{localCluster: c, lan: l, Recorder: c.startRecorder(t, "a", harness.Acknowledged, open), faultCounts: map[string]int{}}
 }
 
-// restartAllAgents restarts every agent, after which its elections follow the lease that is
-// committed. A rollout does that too, and takes a longer lease for a while.
+// restartAllAgents restarts every agent, so that Raft's timeouts match the committed lease. A
+// rollout would do that too, but it temporarily extends the lease.
 func (c *localCluster) restartAllAgents(t *testing.T) {
 	t.Helper()
 	for _, name := range harness.Names(c.awaitFailoverReady(t)) {
@@ -132,8 +132,8 @@ func (c *localCluster) restartAllAgents(t *testing.T) {
 	}
 }
 
-// checkNamespaces fails the test if anything of a host runs elsewhere: it would be
-// cut off from nothing.
+// checkNamespaces fails the test if a process runs outside its host's network namespace, where
+// partitions would not affect it.
 func (d *partitionTest) checkNamespaces(t *testing.T) {
 	r := d.awaitFailoverReady(t)
 	for _, host := range harness.Names(r) {
@@ -150,23 +150,23 @@ func (d *partitionTest) checkNamespaces(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := os.Stat(fmt.Sprintf("/proc/%d/ns/net", process.Pid)); err != nil || !os.SameFile(got, want) {
-				t.Fatalf("the %s of %s is not in its network (%v)", p, host, err)
+				t.Fatalf("the %s of %s is not in its network namespace (%v)", p, host, err)
 			}
 		}
 	}
 }
 
-// outcome of a cut for the primary.
+// partitionOutcome is the expected effect of a partition on the primary.
 type partitionOutcome int
 
 const (
-	primaryStays               partitionOutcome = iota // the same one accepts writes all the time
-	primaryStaysUnreachable                            // the same one accepts writes that no client sends
-	failsOver                                          // another one takes over
-	failsOverWithPreservedData                         // and what only the old one has is set aside
+	primaryStays               partitionOutcome = iota // writes continue on the same primary
+	primaryStaysUnreachable                            // the primary stays, but clients cannot reach it
+	failsOver                                          // another node is promoted
+	failsOverWithPreservedData                         // also, the old primary's diverged data is preserved
 )
 
-// partitionCase is one cut: what is lost, and what must come of it.
+// partitionCase is a partition and its expected outcome.
 type partitionCase struct {
 	name string
 	cut  func(hostRoles) []link
@@ -175,12 +175,12 @@ type partitionCase struct {
 
 func (d *partitionTest) run(t *testing.T, name string, do func(*testing.T)) {
 	if !t.Run(name, do) {
-		t.FailNow() // after one that failed the next only shows what follows from it
+		t.FailNow() // later scenarios need a healthy cluster
 	}
 	d.scenarios++
 }
 
-// begin sees all well, and the failovers so far forgotten.
+// begin resets the failover limit, and waits until the cluster is ready for a failover.
 func (d *partitionTest) begin(t *testing.T) (before model.Report, c hostRoles) {
 	t.Helper()
 	d.resetFailoverLimit(t)
@@ -194,8 +194,8 @@ func (d *partitionTest) begin(t *testing.T) (before model.Report, c hostRoles) {
 	return before, c
 }
 
-// partition cuts, sees what comes of it, heals, and returns the gap. Another leader
-// may come by chance, for whom the cut is another: then it is made anew.
+// partition applies a partition, checks the outcome, heals it, and returns the write downtime. It
+// starts over if an unrelated Raft election changes what the partition means.
 func (d *partitionTest) partition(t *testing.T, s partitionCase) time.Duration {
 	t.Helper()
 	for range 5 {
@@ -213,17 +213,17 @@ func (d *partitionTest) partition(t *testing.T, s partitionCase) time.Duration {
 			continue
 		}
 		if lost == 0 {
-			t.Error("the cut lost no packet")
+			t.Error("the partition dropped no packet")
 		}
 		d.faultCounts[s.name] += lost
 		return d.finish(t, before, began, s.want == failsOverWithPreservedData)
 	}
-	t.Fatal("each time another led")
+	t.Fatal("every attempt coincided with an unrelated Raft election")
 	return 0
 }
 
-// awaitFailover waits for another primary in the next epoch, or until another leads,
-// if that is an answer, and tells which it was.
+// awaitFailover waits for a new primary in the next epoch. If orNewLeader is set, a new Raft leader
+// also ends the wait. It reports whether there was a failover.
 func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLeader bool) bool {
 	t.Helper()
 	after := d.await(t, "another primary", func(r model.Report) error {
@@ -233,11 +233,11 @@ func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLe
 		case orNewLeader && r.State.Failover == nil && r.View.Self != before.View.Self:
 			return nil
 		}
-		return errors.New("the primary is still that of before")
+		return errors.New("the primary has not changed")
 	})
 	got := after.State.Primary
 	if orNewLeader && got.Node == before.State.Primary.Node && after.View.Self != before.View.Self {
-		return false // its leader of now reaches it: the cut was none, and is made again
+		return false // the new leader reaches the primary, so repeat the partition
 	}
 	if got.Epoch != before.State.Primary.Epoch+1 || got.Node == before.State.Primary.Node {
 		t.Errorf("%s is the primary of epoch %d, after %s of epoch %d\n%s", harness.PrimaryHost(after), got.Epoch, harness.PrimaryHost(before), before.State.Primary.Epoch, harness.EventLog(after))
@@ -245,14 +245,13 @@ func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLe
 	return true
 }
 
-// checkPrimaryStays lets more than two leases pass, and wants the primary to be the one of
-// before. It tells whether that was put to the test: not if it was replaced by
-// another leader, who is cut off from it.
+// checkPrimaryStays checks that the primary is unchanged after more than two leases. It returns
+// false if the result is void, because a new Raft leader was partitioned from the primary.
 func (d *partitionTest) checkPrimaryStays(t *testing.T, before model.Report, seen bool, cut []link) bool {
 	t.Helper()
 	over := time.Now().Add(5 * before.State.Primary.Lease.Length.Std() / 2)
 	primary, another := harness.PrimaryHost(before), false
-	after := d.await(t, "the cut lasts", func(r model.Report) error {
+	after := d.await(t, "the partition has lasted long enough", func(r model.Report) error {
 		leader := harness.NameOf(r, r.View.Self)
 		another = another || r.State.Primary.Epoch == before.State.Primary.Epoch && r.View.Self != before.View.Self && (slices.Contains(cut, link{leader, primary}) || slices.Contains(cut, link{primary, leader}))
 		if left := time.Until(over); left > 0 {
@@ -264,15 +263,15 @@ func (d *partitionTest) checkPrimaryStays(t *testing.T, before model.Report, see
 		if another {
 			return false
 		}
-		t.Errorf("%s was replaced, and did not need to be\n%s", primary, harness.EventLog(after))
+		t.Errorf("%s was replaced unnecessarily\n%s", primary, harness.EventLog(after))
 	}
 	if seen {
-		harness.Fast.Until(t, "writes go on", func() error { return d.WroteSince(over) })
+		harness.Fast.Until(t, "writes succeed again", func() error { return d.WroteSince(over) })
 	}
 	return true
 }
 
-// finish sees all well again, everything lawful, and nothing lost.
+// finish waits for recovery, checks for split brain and data loss, and returns the write downtime.
 func (d *partitionTest) finish(t *testing.T, before model.Report, began time.Time, aside bool) time.Duration {
 	t.Helper()
 	healed := time.Now()
@@ -287,12 +286,12 @@ func (d *partitionTest) finish(t *testing.T, before model.Report, began time.Tim
 	d.checkNoDataLoss(t, writes)
 	g := harness.Gap(writes, harness.Acknowledged, began, time.Now())
 	after.State.Events = slices.DeleteFunc(after.State.Events, func(e model.Event) bool { return e.Time.Before(began) })
-	t.Logf("epoch %d to %d; longest write gap %s; all well %s after it healed; %s\n%s", before.State.Primary.Epoch, after.State.Primary.Epoch,
+	t.Logf("epoch %d to %d; longest write gap %s; recovered %s after the partition healed; %s\n%s", before.State.Primary.Epoch, after.State.Primary.Epoch,
 		g.Round(time.Millisecond), took.Round(time.Millisecond), harness.CountOutcomes(writes), harness.EventLog(after))
 	return g
 }
 
-// checkNoDataLoss fails the test if the primary lacks one of the acknowledged writes.
+// checkNoDataLoss fails the test if the primary lacks an acknowledged write.
 func (d *partitionTest) checkNoDataLoss(t *testing.T, writes []harness.Attempt) {
 	t.Helper()
 	var keys []string
@@ -302,7 +301,7 @@ func (d *partitionTest) checkNoDataLoss(t *testing.T, writes []harness.Attempt) 
 		}
 	}
 	var held map[string]string
-	r := d.await(t, "the primary is read", func(r model.Report) (err error) {
+	r := d.await(t, "the writes are read from the primary", func(r model.Report) (err error) {
 		held, err = d.Cluster.Engine.Read(t.Context(), serviceAddress(r, r.State.Primary.Node), keys)
 		return err
 	})
@@ -315,8 +314,8 @@ func (d *partitionTest) checkNoDataLoss(t *testing.T, writes []harness.Attempt) 
 	}
 }
 
-// checkPreservedData finds in an event where that is which only the old primary had, and
-// there at least one of the writes that it was sent in vain.
+// checkPreservedData checks that an event names the old primary's preserved data directory, and
+// that this directory contains an unacknowledged write.
 func (d *partitionTest) checkPreservedData(t *testing.T, before, after model.Report, began time.Time) {
 	t.Helper()
 	old := before.State.Primary.Node
@@ -327,7 +326,7 @@ func (d *partitionTest) checkPreservedData(t *testing.T, before, after model.Rep
 		}
 	}
 	if dir == "" {
-		t.Errorf("no event says where that was set aside which only %s had\n%s", harness.PrimaryHost(before), harness.EventLog(after))
+		t.Errorf("no event says where the diverged data of %s was preserved\n%s", harness.PrimaryHost(before), harness.EventLog(after))
 		return
 	}
 	var data []byte
@@ -347,40 +346,40 @@ func (d *partitionTest) checkPreservedData(t *testing.T, before, after model.Rep
 	if !slices.ContainsFunc(writes, func(w harness.Attempt) bool {
 		return w.Instance == instance && w.Sent.After(began) && w.Outcome != harness.Acknowledged && bytes.Contains(data, []byte(w.Key))
 	}) {
-		t.Errorf("%s holds none of the writes that only %s had", dir, harness.PrimaryHost(before))
+		t.Errorf("%s contains none of the writes that only %s had", dir, harness.PrimaryHost(before))
 	}
 }
 
-// flap cuts a host off from all others and heals that again, for three leases,
-// each time for a twentieth to a third of one.
+// flap repeatedly isolates and reconnects a host for three leases. Each phase lasts between a
+// twentieth and a third of a lease.
 func (d *partitionTest) flap(t *testing.T, who func(hostRoles) string) {
 	before, c := d.begin(t)
 	host, began, times := who(c), time.Now(), 0
 	lease := before.State.Primary.Lease.Length.Std()
 	for pause := lease / 20; time.Since(began) < 3*lease; pause = pause*17/10%(6*lease/20) + lease/20 {
 		d.lan.cut(t, between(host, slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == host })...))
-		time.Sleep(pause) // the cut itself, not a wait for something
+		time.Sleep(pause) // the duration of the partition
 		d.faultCounts["flapping"] += d.heal(t)
 		times++
 		time.Sleep(pause)
 	}
-	t.Logf("%s was cut off %d times", host, times)
+	t.Logf("%s was isolated %d times", host, times)
 	d.finish(t, before, began, false)
 }
 
-// unplugPrimary cuts the primary off from all, clients included.
+// unplugPrimary isolates the primary from all hosts and clients.
 func (d *partitionTest) unplugPrimary(t *testing.T) {
 	before, c := d.begin(t)
 	began := time.Now()
 	d.plug(t, c.primary, false)
 	d.awaitFailover(t, before, false)
 	d.plug(t, c.primary, true)
-	d.faultCounts["a cable"]++
+	d.faultCounts["link down"]++
 	d.finish(t, before, began, false)
 }
 
-// losePrimaryHost loses the primary's host, without a farewell of its kernel, and brings it
-// back.
+// losePrimaryHost simulates a power failure of the primary's host, without TCP resets, and then
+// restarts the host.
 func (d *partitionTest) losePrimaryHost(t *testing.T) time.Duration {
 	t.Helper()
 	before, c := d.begin(t)
@@ -395,7 +394,7 @@ func (d *partitionTest) powerOff(t *testing.T, host string) {
 	t.Helper()
 	d.plug(t, host, false)
 	d.killHost(t, host)
-	d.faultCounts["a host"]++
+	d.faultCounts["power loss"]++
 }
 
 func (d *partitionTest) powerOn(t *testing.T, host string) {
@@ -404,19 +403,19 @@ func (d *partitionTest) powerOn(t *testing.T, host string) {
 	d.startHost(t, host)
 }
 
-// losePrimaryAndLeader has Raft's leader beside the primary, which only lasts until it is
-// transferred, and loses their host at once. The leader of before is cut off
-// until then: the primary's agent or the third's is elected.
+// losePrimaryAndLeader kills a host that is both the primary and the Raft leader. To get there, it
+// isolates the current leader until the primary's agent wins an election, and acts before
+// leadership is transferred away.
 func (d *partitionTest) losePrimaryAndLeader(t *testing.T) {
 	for range 10 {
 		before, c := d.begin(t)
 		began := time.Now()
 		d.lan.cut(t, between(c.leader, c.primary, c.third))
 		var next string
-		harness.Fast.Until(t, "another leads", func() error {
+		harness.Fast.Until(t, "a new Raft leader is elected", func() error {
 			l, err := d.localReport(t.Context(), c.primary)
 			if next = l.Leader.Name; err == nil && (next == c.leader || next == "") {
-				err = errors.New("none does")
+				err = errors.New("none so far")
 			}
 			return err
 		})
@@ -426,7 +425,7 @@ func (d *partitionTest) losePrimaryAndLeader(t *testing.T) {
 			continue
 		}
 		d.powerOff(t, c.primary)
-		d.faultCounts["Raft's leader beside the primary"] += d.heal(t)
+		d.faultCounts["loss of primary and Raft leader"] += d.heal(t)
 		d.awaitFailover(t, before, false)
 		d.powerOn(t, c.primary)
 		d.finish(t, before, began, false)
@@ -435,7 +434,7 @@ func (d *partitionTest) losePrimaryAndLeader(t *testing.T) {
 	t.Fatal("the primary's agent was never elected")
 }
 
-// verifyWrites judges the whole, and tells what was done.
+// verify checks all recorded writes, and that every fault had an effect.
 func (d *partitionTest) verify(t *testing.T) {
 	t.Helper()
 	if t.Failed() {
@@ -447,7 +446,7 @@ func (d *partitionTest) verify(t *testing.T) {
 	for _, what := range slices.Sorted(maps.Keys(d.faultCounts)) {
 		t.Logf("%s: %d", what, d.faultCounts[what])
 		if d.faultCounts[what] == 0 {
-			t.Errorf("%s never struck", what)
+			t.Errorf("the fault %s never had an effect", what)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func (c *localCluster) checkFailsafe(t *testing.T) {
 		acked, _, _ := c.Writer.Seen("")
 		harness.Fast.Until(t, "a write without quorum", func() error {
 			if now, _, _ := c.Writer.Seen(""); now == acked {
-				return errors.New("none was acknowledged")
+				return errors.New("no write was acknowledged")
 			}
 			return nil
 		})

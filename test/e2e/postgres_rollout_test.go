@@ -38,7 +38,7 @@ func queryPrimary(t *testing.T, r model.Report, sql string) string {
 	return string(results[0].Rows[0][0])
 }
 
-// Neither an undo nor an upgrade may cost a logical slot or the rows of an unlogged table.
+// Neither an undo nor an upgrade may lose a logical slot or the rows of an unlogged table.
 func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
@@ -74,7 +74,8 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// A failover would empty the unlogged table for whose sake the primary is restarted in place.
+// The primary is restarted in place to keep an unlogged table. If that start fails, the rollout
+// must roll back, because a failover would empty the table.
 func TestPostgreSQLRollsBackBeforeItFailsOver(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts)

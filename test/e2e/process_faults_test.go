@@ -13,31 +13,27 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// primaryOutcome is what becomes of a primary some of whose processes are killed or
-// stopped.
+// primaryOutcome is the effect on the primary of killing or stopping processes on its host.
 type primaryOutcome string
 
 const (
-	primaryUnaffected primaryOutcome = "kept"     // it goes on, its database was not even started again
-	primaryRestarted  primaryOutcome = "revived"  // its database is started again in its place
-	primaryReplaced   primaryOutcome = "replaced" // another one has a later epoch
+	primaryUnaffected primaryOutcome = "unaffected" // the database keeps running
+	primaryRestarted  primaryOutcome = "restarted"  // the database is restarted in place
+	primaryReplaced   primaryOutcome = "replaced"   // another node is promoted
 )
 
-// faultCases are all that one host can suffer at a time, from one fault or two,
-// and how it ends where that is certain. Left out is that agent, guard and
-// standby are all stopped while the database goes on: see
+// faultCases lists every single and double fault on one host, with its possible outcomes. It omits
+// stopping the agent and both guards while the database keeps running; see
 // docs/decisions/0004-one-primary.md, "Assumptions".
 //
-// An agent that is gone or stopped renews no lease, so that the guard, or its
-// standby, ends the database and another takes over. A database that is stopped
-// is one that does not answer for twice a lease. A guard that is gone or stopped
-// is succeeded by its standby in time, on a machine that is not too busy. One that
-// was killed is started again, unless it was started twice within a minute: that
-// case comes first.
+// A dead or stopped agent renews no lease, so a guard fences the database and the cluster fails
+// over. A stopped database is replaced after two leases. A dead or stopped guard is replaced by its
+// standby, unless the machine is too busy. A killed database is restarted unless it was started
+// twice within a minute, so that case comes first.
 var faultCases = []struct {
 	faults []fault
 	ends   []primaryOutcome
-	short  bool // by default, not only in the lab
+	short  bool // also runs without FERRYMAN_LONG
 }{
 	{[]fault{killFault(databaseProcess)}, []primaryOutcome{primaryRestarted}, true},
 	{[]fault{killFault(agentProcess)}, []primaryOutcome{primaryReplaced}, false},
@@ -62,8 +58,7 @@ var faultCases = []struct {
 	{[]fault{stopFault(guardProcess), stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
 }
 
-// Every single fault and every pair strikes the primary's host, on one cluster
-// that is whole again after each.
+// Each fault and each pair of faults hits the primary's host. The cluster must recover every time.
 func TestSingleAndDoubleProcessFaults(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecorded(t, keepLostHosts)
@@ -97,8 +92,8 @@ func TestSingleAndDoubleProcessFaults(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// injectAndRecover strikes the primary's host, and waits for a primary that takes writes
-// and for three healthy nodes after what was stopped goes on.
+// injectAndRecover applies faults to the primary's host, waits for a writable primary, undoes the
+// faults, and waits for three healthy nodes.
 func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, faults []fault) (primaryOutcome, time.Duration) {
 	t.Helper()
 	c.resetFailoverLimit(t)
@@ -110,9 +105,9 @@ func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, fau
 	for _, f := range faults {
 		agent, database = agent || f.part == agentProcess, database || f.part == databaseProcess
 	}
-	// What was lost shows first: writes that go on before that prove nothing.
+	// Wait for the fault to take effect first, because earlier writes prove nothing.
 	how := primaryUnaffected
-	c.await(t, "the faults take effect, and a primary takes writes", func(r model.Report) error {
+	c.await(t, "the faults take effect, and a primary accepts writes", func(r model.Report) error {
 		p := r.State.Primary
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
 		switch {
@@ -122,15 +117,15 @@ func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, fau
 			how = primaryReplaced
 			return rec.WroteSince(p.Since)
 		case agent:
-			return errors.New("the primary whose agent is struck is not replaced yet")
+			return errors.New("the primary without an agent has not been replaced yet")
 		case database && svc.Unit.StartID == was:
-			return errors.New("the database is not seen to be gone yet")
+			return errors.New("the old database process is still reported")
 		case database:
 			how = primaryRestarted
 			return rec.WroteSince(svc.Unit.Since)
 		}
 		if now, err := c.guardPID(host); err != nil || now == guard {
-			return fmt.Errorf("the guard is not succeeded by its standby yet (%v)", err)
+			return fmt.Errorf("the standby guard has not taken over yet (%v)", err)
 		}
 		return rec.WroteSince(time.Now().Add(-time.Second))
 	})
@@ -149,7 +144,7 @@ func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, fau
 	return how, rec.Gap(began)
 }
 
-// mustGuardPID is the pid of a host's active guard.
+// mustGuardPID returns the PID of a host's active guard.
 func (c *localCluster) mustGuardPID(t *testing.T, host string) int {
 	t.Helper()
 	pid, err := c.guardPID(host)

@@ -11,21 +11,21 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// startRecorder has every instance of the localCluster written to until the test ends.
+// startRecorder starts a client that writes to every instance until the test ends.
 func (c *localCluster) startRecorder(t *testing.T, name string, least harness.Outcome, open func(addr string) harness.Putter) *harness.Recorder {
 	t.Helper()
 	return harness.StartRecorder(t, c.Cluster.Report, name, least, open)
 }
 
-// verifyWrites ends the client and judges all of its record; it returns what of the
-// acknowledged writes, and of the others that were taken, the primary lacks.
+// verifyWrites stops the recorder and checks for split brain and data loss. It returns the
+// acknowledged and the merely accepted writes that the primary lacks.
 func verifyWrites(t *testing.T, rec *harness.Recorder, c *localCluster) (lostPromised, lostTaken []harness.Attempt) {
 	t.Helper()
 	return rec.Verify(t, c.settle(t), c.Cluster.Engine)
 }
 
-// demodbPutter writes to one demodb, which is synchronous: what it acknowledges
-// a replica has as well.
+// demodbPutter writes to one demodb instance. Replication is synchronous, so a replica has every
+// acknowledged write.
 type demodbPutter struct {
 	addr   string
 	client *demodb.Client
@@ -47,7 +47,7 @@ func (p *demodbPutter) Put(ctx context.Context, key, value string) (harness.Outc
 	case errors.As(err, &not):
 		return harness.Refused, at
 	}
-	// The next write goes to whichever process listens then.
+	// Reconnect, because the process may have been restarted.
 	p.client.Close()
 	p.client = demodb.Dial(p.addr)
 	if errors.Is(err, syscall.ECONNREFUSED) {

@@ -16,8 +16,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Two of three hosts are permanently lost, the primary's among them. The third goes on
-// alone, gets others from the api-server, and has every write that was acknowledged.
+// Two of three hosts, including the primary's, are permanently lost. The survivor is recovered
+// alone, gets new hosts from the api-server, and has every acknowledged write.
 func TestQuorumIsPermanentlyLost(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []model.FailoverMode{model.FailoverManual, model.FailoverAutomatic} {
@@ -36,8 +36,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	primary := harness.NameOf(before, before.State.Primary.Node)
 	others := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == primary })
 	gone, left := others[0], others[1]
-	// Each write is acknowledged when one replica has it: from here on that is the one that is
-	// left.
+	// A write is acknowledged once one replica has it. From here on, that replica is the survivor.
 	c.killHost(t, gone)
 	c.awaitWrites(t)
 	c.killHost(t, primary)
@@ -54,18 +53,18 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	}
 	for _, o := range r.Others(t.Context()) {
 		if o.Err == nil || o.Leads != "" {
-			t.Errorf("%s is gone, and %q leads (%v)", o.Name, o.Leads, o.Err)
+			t.Errorf("%s should be unreachable, but reports leader %q (%v)", o.Name, o.Leads, o.Err)
 		}
 	}
-	copied, err := r.Carry("a person")
+	copied, err := r.Carry("a test")
 	if err = errors.Join(err, r.Close()); err != nil || !strings.HasPrefix(copied, cfg.DataDir) {
 		t.Fatalf("copied to %q: %v", copied, err)
 	}
 	c.startHost(t, left)
 	if mode == model.FailoverManual {
-		c.await(t, left+" leads, and gives nobody the writes by the record alone", func(r model.Report) error {
+		c.await(t, left+" is the Raft leader, and does not promote without an operator", func(r model.Report) error {
 			if harness.NameOf(r, r.View.Self) != left || !hasWait(r, "primary", "primary-lost") {
-				return errors.New("it does not, or waits for nobody's word")
+				return errors.New("it is not the leader, or does not wait with primary-lost")
 			}
 			return nil
 		})
@@ -81,16 +80,16 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 		t.Errorf("the members are %v\n%s", n, harness.EventLog(after))
 	}
 
-	// The two were not lost after all, and no api-server is there to end their hosts. They are
-	// a majority of before, and give way.
+	// The two lost hosts return while no api-server can remove them. They are a majority of the old
+	// cluster, but must exit.
 	c.killAPIServer(t)
 	for _, name := range []string{gone, primary} {
 		c.startHost(t, name)
 	}
-	harness.Fast.Until(t, "those that come back end", func() error {
+	harness.Fast.Until(t, "the returning hosts exit", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && (slices.Contains(hosts, gone) || slices.Contains(hosts, primary)) {
-			err = fmt.Errorf("%v run", hosts)
+			err = fmt.Errorf("%v are running", hosts)
 		}
 		return err
 	})
@@ -101,11 +100,11 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 		informed := strings.Contains(log, "removed from the cluster or replaced") ||
 			strings.Contains(log, "recovered without this node")
 		if !informed || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
-			t.Errorf("%s came back and said:\n%s", name, log)
+			t.Errorf("%s returned and logged:\n%s", name, log)
 		}
 	}
 	if r := c.settle(t); r.State.Primary.Epoch != after.State.Primary.Epoch {
-		t.Errorf("the primary is that of epoch %d, and was that of %d\n%s", r.State.Primary.Epoch, after.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, after.State.Primary.Epoch, harness.EventLog(r))
 	}
 	c.checkWrites(t)
 }

@@ -16,12 +16,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// bootOrders are all in which three can come back.
+// bootOrders lists every order in which three hosts can boot.
 var bootOrders = [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {0, 2, 1}}
 
-// Everything of a cluster with Redis is killed at once while it is written to, and the hosts
-// come back one after the other: the primary's is the first, the last, or between the others.
-// Nobody is asked, writes go on, and at most the last second is lost.
+// All hosts of a Redis cluster are killed at once under writes, and boot in different orders.
+// Writes must resume without an operator, and at most the last second of them may be lost.
 func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
@@ -29,7 +28,7 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 	var ends []time.Time
 	for _, order := range bootOrders[:harness.Rounds(2, len(bootOrders))] {
 		before := c.awaitFailoverReady(t)
-		c.resetFailoverLimit(t) // this is more often than a cluster takes without asking a person
+		c.resetFailoverLimit(t) // the rounds would exceed the failover limit
 		hosts := append([]string{harness.PrimaryHost(before)}, harness.Replicas(before)...)
 		rec.AwaitWrite(t)
 		plain.AwaitWrite(t)
@@ -39,14 +38,14 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 		var back []string
 		for _, i := range order {
 			c.startHost(t, hosts[i])
-			harness.Fast.Until(t, "the agent of "+hosts[i]+" answers", func() error {
+			harness.Fast.Until(t, "the agent on "+hosts[i]+" responds", func() error {
 				_, err := c.localReport(t.Context(), hosts[i])
 				return err
 			})
 			back = append(back, hosts[i])
 		}
 		rec.AwaitWrite(t)
-		t.Logf("%s came back in this order, after %s, which was the primary; writes went on after %s", strings.Join(back, ", "), hosts[0], time.Since(began).Round(10*time.Millisecond))
+		t.Logf("%s booted in this order; the primary was %s; writes resumed after %s", strings.Join(back, ", "), hosts[0], time.Since(began).Round(10*time.Millisecond))
 	}
 	c.awaitFailoverReady(t)
 	for _, client := range []*harness.Recorder{rec, plain} {
@@ -56,9 +55,9 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 		lost := append(harness.MissingWrites(writes, harness.Acknowledged, held), harness.MissingWrites(writes, harness.Accepted, held)...)
 		old := slices.DeleteFunc(slices.Clone(lost), func(w harness.Attempt) bool { return isNearKill(ends, w.Answered) })
 		if len(old) > 0 {
-			t.Errorf("%d writes are lost that were taken more than a second before all were killed, the first being %s at %s", len(old), old[0].Key, old[0].Answered.Format("15:04:05.000"))
+			t.Errorf("%d writes are lost that were accepted more than a second before the crash, the first being %s at %s", len(old), old[0].Key, old[0].Answered.Format("15:04:05.000"))
 		}
-		t.Logf("client %s: %s; %d that were taken are lost", client.Name, harness.CountOutcomes(writes), len(lost))
+		t.Logf("client %s: %s; %d accepted writes are lost", client.Name, harness.CountOutcomes(writes), len(lost))
 	}
 }
 
@@ -113,7 +112,7 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 	verifyWrites(t, rec, c)
 }
 
-// isNearKill tells whether it was in the second before one of the ends, or while all were killed.
+// isNearKill reports whether at is within one second of a time in ends.
 func isNearKill(ends []time.Time, at time.Time) bool {
 	for _, end := range ends {
 		if since := end.Sub(at); since < time.Second && since > -time.Second {
@@ -123,7 +122,7 @@ func isNearKill(ends []time.Time, at time.Time) bool {
 	return false
 }
 
-// killHosts ends hosts at once, each with all that runs on it.
+// killHosts kills all processes of several hosts at once.
 func (c *localCluster) killHosts(t *testing.T, hosts []string) {
 	t.Helper()
 	errs := make([]error, len(hosts))

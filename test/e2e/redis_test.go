@@ -18,12 +18,12 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// redisPutter writes to one Redis. A write is accepted when SET says so, and
-// acknowledged when WAIT saw it on a replica.
+// redisPutter writes to one Redis server. A write is accepted when SET succeeds, and acknowledged
+// when WAIT confirms it on a replica.
 type redisPutter struct {
 	wait   bool
 	client *goredis.Client
-	conn   *goredis.Conn // WAIT speaks of its own connection
+	conn   *goredis.Conn // WAIT covers only its own connection's writes
 }
 
 func openRedis(wait bool) func(addr string) harness.Putter {
@@ -65,14 +65,13 @@ func (p *redisPutter) Put(ctx context.Context, key, value string) (harness.Outco
 	return harness.Accepted, at
 }
 
-// reconnect takes another connection: one that has failed stays so.
+// reconnect replaces the connection, because a failed one does not recover.
 func (p *redisPutter) reconnect() {
 	p.conn.Close()
 	p.conn = p.client.Conn()
 }
 
-// redisRefusals are the first words of the answers after which nothing was
-// written.
+// redisRefusals are the error codes which guarantee that nothing was written.
 var redisRefusals = []string{"READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "UNBLOCKED"}
 
 func firstWord(text string) string {
@@ -89,19 +88,18 @@ func realRedis(t *testing.T) sandbox.Engine {
 	return eng
 }
 
-// Real Redis servers lose their primary in every way, while one client asks
-// WAIT for a replica and another takes Redis at its word. Of what WAIT confirmed
-// nothing may be lost with the primary alone; of the other, in each epoch at most
-// maxLagBytes, counted as the bytes of the commands that the primary passes on.
+// Redis goes through host losses, switchovers and crashes under two clients. The client that uses
+// WAIT may lose nothing. The other may lose at most maxLagBytes of the replication stream per
+// epoch.
 func TestRedisDataLossStaysWithinBounds(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
-	c.Doc.Database.Failover.MaxLagBytes = 64 << 10 // what its client writes in half a second, and several looks of the leader
+	c.Doc.Database.Failover.MaxLagBytes = 64 << 10 // half a second of writes: several status polls
 	c.publish(t)
 	c.awaitFailoverReady(t)
 	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
 	runScenarios(t, []scenario{
-		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(2, 10)) }}, // the first primary of all among them
+		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(2, 10)) }}, // includes the initial primary
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(2, 10)) }},
 		{"databases are killed", func(t *testing.T) { c.repeatDatabaseKill(t, rec, harness.Rounds(1, 5)) }},
 	}...)
@@ -112,17 +110,16 @@ func TestRedisDataLossStaysWithinBounds(t *testing.T) {
 	limit, most := int(c.Doc.WithDefaults().Database.Failover.MaxLagBytes), 0
 	for epoch, n := range harness.LostBytes(writes, found, epochs, lost) {
 		if most = max(most, n); n > limit {
-			t.Errorf("with epoch %d %d bytes of accepted writes are lost, and maxLagBytes is %d", epoch, n, limit)
+			t.Errorf("in epoch %d, %d bytes of accepted writes are lost, and maxLagBytes is %d", epoch, n, limit)
 		}
 	}
-	t.Logf("of the writes that Redis alone vouched for, %d are lost, at most %d bytes in an epoch; maxLagBytes is %s", len(lost), most, model.Bytes(limit))
+	t.Logf("%d writes without WAIT are lost, at most %d bytes in an epoch; maxLagBytes is %s", len(lost), most, model.Bytes(limit))
 	c.checkWrites(t)
 }
 
-// What docs/decisions/0004-one-primary.md leaves out is done on purpose: agent,
-// guard and standby are all stopped while the database goes on. Redis takes
-// writes without a replica, and so there are two primaries, which the client must
-// find. It ends when any of the three goes on.
+// This test violates an assumption of docs/decisions/0004-one-primary.md on purpose: it stops the
+// agent and both guards while Redis keeps running. The recorder must detect the resulting split
+// brain, which must end when those processes resume.
 func TestRecorderDetectsSplitBrain(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecordedAtLeast(t, harness.Accepted, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(false))
@@ -132,20 +129,20 @@ func TestRecorderDetectsSplitBrain(t *testing.T) {
 	rec.CheckEpochs(t)
 	w := c.inject(t, host, stopFault(standbyProcess), stopFault(guardProcess), stopFault(agentProcess))
 	after, _ := c.awaitNewPrimary(t, rec, before)
-	harness.Fast.Until(t, "the old primary takes a write, too", func() error {
+	harness.Fast.Until(t, "the old primary also accepts a write", func() error {
 		writes := rec.Written()
 		if !slices.ContainsFunc(writes, func(w harness.Attempt) bool {
 			return w.Succeeded() && w.Instance == old && w.Sent.After(after.State.Primary.Since)
 		}) {
-			return errors.New("it has not")
+			return errors.New("not yet")
 		}
 		return nil
 	})
 	_, problems := harness.EpochViolations(rec.Record(t))
 	if !slices.ContainsFunc(problems, func(p string) bool { return strings.HasPrefix(p, old+" took ") }) {
-		t.Errorf("two primaries took writes, and the checker found %d problems, and none of the old primary's: %q", len(problems), problems[:min(1, len(problems))])
+		t.Errorf("despite a split brain, none of the checker's %d violations names the old primary: %q", len(problems), problems[:min(1, len(problems))])
 	} else {
-		t.Logf("the checker found %d writes that were not to be taken, the first: %s", len(problems), problems[0])
+		t.Logf("the checker found %d violations, the first being: %s", len(problems), problems[0])
 	}
 	w.heal(t)
 	c.awaitFailoverReady(t)
@@ -153,7 +150,7 @@ func TestRecorderDetectsSplitBrain(t *testing.T) {
 	c.awaitWrites(t)
 	for _, w := range rec.Written() {
 		if w.Succeeded() && w.Instance == old && w.Sent.After(healed) {
-			t.Fatalf("%s still takes writes: %s", old, w.Key)
+			t.Fatalf("%s still accepts writes: %s", old, w.Key)
 		}
 	}
 }

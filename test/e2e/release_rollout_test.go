@@ -82,7 +82,7 @@ func (m mixedAgents) rollOutAlternating(t *testing.T, version, first, second str
 	m.awaitUpdated(t, 2)
 	m.elect(t, second)
 	if got := m.awaitRollout(t, model.PartComplete, version).State.Format; got != format {
-		t.Errorf("the state format rose from %d to %d beside older agents", format, got)
+		t.Errorf("the state format was raised from %d to %d although older agents remain", format, got)
 	}
 }
 
@@ -117,8 +117,8 @@ func (m mixedAgents) endBake(t *testing.T) {
 	m.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
-// elect restarts agents until the leader runs the program. A former leader returns as the release,
-// so that one old agent always keeps the state format from rising.
+// elect restarts agents until the leader runs the program. A former leader is restarted with the
+// older release, so that one old agent always keeps the state format from being raised.
 func (m mixedAgents) elect(t *testing.T, program string) {
 	t.Helper()
 	for range 20 {
@@ -148,7 +148,7 @@ func (m mixedAgents) restart(t *testing.T, name, program string) {
 	m.stopAgent(t, name)
 	m.programs[name] = program
 	m.start(t, name)
-	m.await(t, "the agent of "+name+" is back", func(r model.Report) error {
+	m.await(t, "the agent on "+name+" is back", func(r model.Report) error {
 		if now := harness.StatusOf(t, r, name).BootID; now == "" || now == boot {
 			return errors.New("it has not reported yet")
 		}
@@ -162,7 +162,7 @@ func (m mixedAgents) awaitAgents(t *testing.T) model.Report {
 	return m.await(t, "all agents have caught up", func(r model.Report) error {
 		for id, member := range r.State.Members {
 			if n := r.View.Nodes[id]; !n.Reachable || !n.CaughtUp || r.View.Raft[id] != model.Voter {
-				return fmt.Errorf("%s has not", member.Name)
+				return fmt.Errorf("%s has not caught up", member.Name)
 			}
 		}
 		if r.View.Self == r.State.Primary.Node {
@@ -176,7 +176,7 @@ func (m mixedAgents) awaitAgents(t *testing.T) model.Report {
 // failover, and have all acknowledged writes.
 func (m mixedAgents) checkUpgraded(t *testing.T) {
 	harness.CheckAgentVersion(t, m.awaitRollout(t, model.PartComplete, m.Doc.Database.Version), nextAgent)
-	m.await(t, "the state format rises", harness.FormatIs(state.Format))
+	m.await(t, "the state format is raised", harness.FormatIs(state.Format))
 	before := m.await(t, "failover is automatic", m.failoverArmed())
 	m.killHost(t, harness.PrimaryHost(before))
 	m.awaitNewPrimary(t, m.writes, before)

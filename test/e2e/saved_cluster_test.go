@@ -29,37 +29,37 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// updateData makes the data anew that hosts of the release left. It takes some minutes, and needs a
+// updateData regenerates the saved data of the older release. That takes a few minutes and needs
 // redis-server:
 //
 //	scripts/released-agent /tmp/released ee89409
-//	FERRYMAN_RELEASED=/tmp/released go test -tags e2e ./test/e2e -run OlderReleaseData -leave
-var updateData = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz anew, with the agent that FERRYMAN_RELEASED names")
+//	FERRYMAN_RELEASED=/tmp/released go test -tags e2e ./test/e2e -run OlderReleaseData -update
+var updateData = flag.Bool("update", false, "regenerate test/e2e/testdata/released-*.tar.gz with the agent that FERRYMAN_RELEASED names")
 
-// savedCluster is what a cluster of the release said of itself last.
+// savedCluster is the last state of a cluster that ran the older release.
 type savedCluster struct {
 	State  model.State `json:"state"`
-	Writes int         `json:"writes"` // keys 0…Writes-1 are there
+	Writes int         `json:"writes"` // keys 0 to Writes-1 were written
 }
 
-// What stands in the data for the directory of the stage, and for the addresses of hosts. An
-// address is written over with one that is as long, also in Raft's log.
+// Placeholders for the sandbox directory and the hosts' address in the saved data. The address is
+// replaced with one of the same length, because it also occurs in the Raft log.
 const (
 	placeholderDir  = "/the-directory-of-the-stage"
 	placeholderHost = "127.200.200.200:2"
 )
 
-// uniqueHost is such an address for a stage with that engine, of this process alone, whose id is
-// below 2^22; port.Free gives out none of them.
+// uniqueHost returns a replacement for placeholderHost that is unique to this process (PIDs are
+// below 2^22) and engine. port.Free never returns such an address.
 func uniqueHost(eng sandbox.Engine) string {
 	pid, port := os.Getpid(), 1
-	if eng.Name() == (sandbox.RedisEngine{}).Name() { // whose test runs at the same time
+	if eng.Name() == (sandbox.RedisEngine{}).Name() { // the two engines' tests run in parallel
 		port = 3
 	}
 	return fmt.Sprintf("127.%d.%d.%d:%d", 128+pid%100, 100+pid/100%150, 100+pid/15000%150, port+pid/2250000)
 }
 
-// fixedWidthAddresses gives hosts of the release their addresses.
+// fixedWidthAddresses assigns addresses that begin with placeholderHost.
 type fixedWidthAddresses struct{ given int }
 
 func (w *fixedWidthAddresses) Add(string) (agent, database string, err error) {
@@ -69,8 +69,8 @@ func (w *fixedWidthAddresses) Add(string) (agent, database string, err error) {
 
 func (*fixedWidthAddresses) Enter(string) []string { return nil }
 
-// relocatableDemo is demodb in releases of a few bytes that name no directory, so that they run wherever
-// the data is.
+// relocatableDemo is demodb with tiny releases that contain no absolute path, so that the saved
+// data can be moved.
 type relocatableDemo struct{ sandbox.DemoEngine }
 
 func (e relocatableDemo) Prepare(ctx context.Context, dir, _ string) error {
@@ -81,20 +81,20 @@ func (e relocatableDemo) Prepare(ctx context.Context, dir, _ string) error {
 	return e.DemoEngine.Prepare(ctx, dir, script)
 }
 
-// redisServer is the program in releases of Redis. Data is kept without it: it is the host's.
+// redisServer is the program in Redis releases. The saved data omits it, and uses this machine's.
 const redisServer = "redis-server"
 
 func savedClusterFile(eng sandbox.Engine) string {
 	return filepath.Join("testdata", "released-"+eng.Name()+".tar.gz")
 }
 
-// saveReleasedCluster has the release form a cluster, which is written to, upgraded, asked for things
-// until there is a snapshot of what it replicates, and stopped.
+// saveReleasedCluster runs a cluster of the older release through writes, upgrades and a Raft
+// snapshot. It then stops the cluster and saves its data.
 func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 	t.Helper()
 	redis, isRedis := eng.(sandbox.RedisEngine)
 	if isRedis {
-		redis.Version += "-released" // what later builds offer are other releases
+		redis.Version += "-released" // keeps these releases distinct from later builds
 		eng = redis
 	} else {
 		eng = relocatableDemo{}
@@ -117,10 +117,10 @@ func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 	c.publish(t)
 	c.settle(t)
 	c.Writer.Stop()
-	if !isRedis { // one is enough
+	if !isRedis { // one engine is enough to cover Raft snapshots
 		c.forceRaftSnapshots(t, hosts)
 	}
-	c.submit(t, model.Request{Kind: model.RequestPause, By: "a person", Reason: "to be seen later"})
+	c.submit(t, model.Request{Kind: model.RequestPause, By: "a test", Reason: "to be seen later"})
 	r := c.settle(t)
 	writes, _, _ := c.Writer.Seen("")
 	raw, err := json.Marshal(savedCluster{State: r.State, Writes: writes})
@@ -130,7 +130,7 @@ func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As when a machine is shut down.
+	// Stop everything gracefully, as a system shutdown does.
 	for _, name := range hosts {
 		c.stopAgent(t, name)
 	}
@@ -142,9 +142,9 @@ func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		harness.Fast.Until(t, "the database of "+name+" ends", func() error {
+		harness.Fast.Until(t, "the database of "+name+" exits", func() error {
 			if database.Signal(syscall.Signal(0)) == nil {
-				return errors.New("it runs")
+				return errors.New("it is still running")
 			}
 			return nil
 		})
@@ -155,12 +155,12 @@ func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 	}
 }
 
-// forceRaftSnapshots asks the cluster for things until every host has a snapshot of Raft's log.
+// forceRaftSnapshots submits requests until every host has a Raft snapshot.
 func (c *localCluster) forceRaftSnapshots(t *testing.T, hosts []string) {
 	t.Helper()
 	for range 550 {
-		c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
-		c.submit(t, model.Request{Kind: model.RequestUnfreeze, By: "a person"})
+		c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestUnfreeze, By: "a test"})
 	}
 	snapshotWait := harness.Wait{Timeout: 4 * time.Minute, Interval: c.wait.Interval}
 	c.awaitWith(t, snapshotWait, "every host has a Raft snapshot", func(model.Report) error {
@@ -173,8 +173,8 @@ func (c *localCluster) forceRaftSnapshots(t *testing.T, hosts []string) {
 	})
 }
 
-// isExcluded tells what of a stage is not kept: programs, sockets, logs, links to the stage, and
-// certificates, which run out.
+// isExcluded reports whether a file is left out of the saved data: programs, sockets, logs, links
+// to the sandbox, and certificates, which would expire.
 func isExcluded(name string, info fs.FileInfo) bool {
 	return !info.Mode().IsRegular() && info.Mode().Type() != fs.ModeSymlink && !info.IsDir() ||
 		slices.Contains([]string{"ferryman", redisServer, "agent.log", "db.log", "agent.pid", sandbox.DropInDir, "tls", "ca", "artefacts", sandbox.OwnerFile, sandbox.ServerLog, sandbox.ServerPIDFile}, filepath.Base(name))
@@ -263,7 +263,8 @@ func unpack(dir, path, host string) error {
 	}
 }
 
-// updateSnapshotChecksums gives Raft's snapshots below dir the checksum that they have with other addresses.
+// updateSnapshotChecksums recomputes the checksums of the Raft snapshots below dir after their
+// addresses were replaced.
 func updateSnapshotChecksums(dir string) error {
 	all, err := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "raft", "snapshots", "*", "meta.json"))
 	for _, path := range all {
@@ -291,7 +292,7 @@ func updateSnapshotChecksums(dir string) error {
 	return err
 }
 
-// installRedisServer puts this machine's Redis into the releases that hosts have installed.
+// installRedisServer copies this machine's Redis into the releases that are installed on the hosts.
 func installRedisServer(dir, program string) error {
 	server, err := exec.LookPath(program)
 	homes, _ := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "releases", "releases", "redis", "*-*", "bin"))
@@ -303,8 +304,7 @@ func installRedisServer(dir, program string) error {
 	return err
 }
 
-// startFromSavedCluster starts three hosts of this build with what the release left. Only their
-// certificates are new.
+// startFromSavedCluster starts three agents of this build on the saved data, with new certificates.
 func startFromSavedCluster(t *testing.T, eng sandbox.Engine) (*localCluster, savedCluster) {
 	t.Helper()
 	if *updateData {

@@ -53,7 +53,8 @@ func (c *localCluster) awaitRows(t *testing.T, want map[string]string) {
 	})
 }
 
-// saveInSecond gets all writes so far into the second repository: by its WAL archive if it has one.
+// saveInSecond stores all writes so far in the second repository, through its WAL archive if it has
+// one, and otherwise with a backup.
 func (c *localCluster) saveInSecond(t *testing.T) {
 	t.Helper()
 	before := c.awaitTrue(t, "a current full backup in the second repository", func(r model.Report) bool {
@@ -130,7 +131,7 @@ func TestSecondRepositoryOwner(t *testing.T) {
 	policy := unencrypted(t)
 	policy.Second = &model.SecondBackupPolicy{Repository: unencrypted(t).Repository}
 	var owner string
-	ok := t.Run("a test copy leaves it alone", func(t *testing.T) {
+	ok := t.Run("a staging copy does not take it over", func(t *testing.T) {
 		production := startBackupCluster(t, smallDemo{}, policy, t.TempDir())
 		production.saveInSecond(t)
 		owner = production.awaitFailoverReady(t).State.Cluster

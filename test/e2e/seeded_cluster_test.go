@@ -66,7 +66,7 @@ func shortTempDir(t *testing.T) string {
 	return dir
 }
 
-// seededCluster is a cluster with manual failover, so that a busy machine moves no primary.
+// seededCluster is a cluster with manual failover, so that a busy machine causes no failover.
 type seededCluster struct {
 	*localCluster
 	tools seededTools
@@ -204,7 +204,7 @@ func (c seededCluster) try(t *testing.T, host string, args ...string) error {
 	return nil
 }
 
-// querier returns access to the server at a TCP address or in a socket directory.
+// querier returns a Querier for the server at a TCP address or in a socket directory.
 func querier(t *testing.T, address string) sqlmodel.Querier {
 	host, port, _ := strings.Cut(address, ":")
 	return func(database, sql string) (rows [][]string, err error) {

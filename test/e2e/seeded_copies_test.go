@@ -14,8 +14,8 @@ import (
 
 // This file has the actions in which another cluster starts from production's repository.
 
-// withCopy bootstraps a cluster, checks its content, gives it other data and lets it back them up.
-// The cluster is destroyed once during has returned.
+// withCopy bootstraps a cluster from a backup, checks its content, changes it, and waits for its
+// first backup. The cluster is destroyed when during returns.
 func (s seededStep) withCopy(policy model.BackupPolicy, target seededTarget, during func(seededStep, model.Report)) {
 	id := fmt.Sprint("demo-copy", len(s.history))
 	passed := s.t.Run(id, func(t *testing.T) {

@@ -46,8 +46,9 @@ func (s seededStep) corrupt(path string) {
 	must(s.t, err)
 }
 
-// restoreDespiteDamage restores before and after the cluster has had the chance to notice damage: by
-// reading the repository, and by a verification. around is the time that the damage affects first.
+// restoreDespiteDamage restores before and after the cluster has had the chance to notice damage:
+// by reading the repository, and by a verification. around is the time that the damage affects
+// first.
 func (s seededStep) restoreDespiteDamage(around time.Time) {
 	s.mayRestoreInto(latestTarget())
 	s.refresh()
@@ -133,7 +134,7 @@ func (s seededStep) workWithoutRepository() {
 	}
 }
 
-// outage must leave no gap.
+// outage makes the repository unavailable for a while. The WAL archive must have no gap afterwards.
 func (s seededStep) outage() {
 	path := s.repository().Path
 	if s.choice%2 == 0 {

@@ -17,7 +17,7 @@ import (
 
 // This file restores targets for the seeded test, and checks the results.
 
-// check follows every action.
+// check runs after every action. It checks each node's content, and restores a random target.
 func (s seededStep) check() {
 	r := s.awaitSettled(s.t)
 	for _, m := range databaseNodes(r) {
@@ -32,14 +32,15 @@ func (s seededStep) check() {
 			must(s.t, os.RemoveAll(aside.Path))
 		}
 	}
-	if s.rng.IntN(2) == 0 { // otherwise the list may be old
+	if s.rng.IntN(2) == 0 { // otherwise test a possibly stale list
 		r = s.refresh()
 		s.checkRestorableRanges(s.status(r))
 	}
 	s.mustRestoreInto(s.pickTarget(r))
 }
 
-// checkRestorableRanges keeps a cluster from passing by listing too little.
+// checkRestorableRanges checks that every commit is listed as restorable, so that a cluster cannot
+// pass by listing too little.
 func (s seededStep) checkRestorableRanges(status *model.BackupStatus) {
 	s.t.Helper()
 	for _, v := range s.history {

@@ -13,7 +13,7 @@ import (
 
 // This file chooses what the seeded test restores.
 
-// seededTarget is a value of --to. Its content is that of some moment between from and to.
+// seededTarget is a value of --to. The restored content must match some moment between from and to.
 type seededTarget struct {
 	text       string
 	from, to   time.Time
@@ -60,7 +60,7 @@ func isRestorable(status *model.BackupStatus, at time.Time) bool {
 	})
 }
 
-// pickTarget returns something that a settled cluster says that it can restore.
+// pickTarget returns a random target that the cluster lists as restorable.
 func (s seededStep) pickTarget(r model.Report) seededTarget {
 	s.t.Helper()
 	switch b := r.State.BackupSet(s.second); s.rng.IntN(8) {

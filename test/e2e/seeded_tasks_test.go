@@ -22,7 +22,8 @@ type production struct {
 	seededCluster
 	history   sqlmodel.History
 	generator sqlmodel.Generator
-	// restorableSince is the time since which every commit must be restorable, by seededStep.second.
+	// restorableSince is the time since which every commit must be restorable, by
+	// seededStep.second.
 	restorableSince map[bool]time.Time
 	// drillBackups are the IDs of other clusters' backups in the repository.
 	drillBackups []string
@@ -56,7 +57,7 @@ func (s seededStep) run(args ...string) {
 	must(s.t, s.attempt(args...))
 }
 
-// refresh has all WAL archived and the repository read again.
+// refresh archives all WAL and rereads the repository.
 func (s seededStep) refresh() model.Report {
 	s.t.Helper()
 	s.run("backups", "list", "--refresh")

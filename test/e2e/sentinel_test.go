@@ -19,8 +19,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// sentinelCluster are three hosts of a network with Redis and its own Sentinel, set so
-// that a primary that is cut off has stopped before another is made.
+// sentinelCluster is three hosts with Redis and the real Sentinel, configured so that a partitioned
+// primary stops accepting writes before a replica is promoted.
 type sentinelCluster struct {
 	lan
 	hosts []string
@@ -71,14 +71,14 @@ func (w *sentinelCluster) others(host string) []string {
 	return slices.DeleteFunc(slices.Clone(w.hosts), func(h string) bool { return h == host })
 }
 
-// ask asks one Sentinel.
+// ask sends a SENTINEL command to one host.
 func (w *sentinelCluster) ask(t *testing.T, host string, args ...any) (any, error) {
 	c := goredis.NewClient(&goredis.Options{Addr: w.address(host) + ":" + sentinelPort, Protocol: 2, DisableIdentity: true, MaxRetries: -1, DialTimeout: harness.WriteTimeout, ReadTimeout: harness.WriteTimeout})
 	defer c.Close()
 	return c.Do(t.Context(), append([]any{"sentinel"}, args...)...).Result()
 }
 
-// primary is the host that most Sentinels name, or "".
+// primary returns the host that a majority of Sentinels report as the primary, or "".
 func (w *sentinelCluster) primary(t *testing.T) string {
 	votes := map[string]int{}
 	for _, host := range w.hosts {
@@ -99,11 +99,11 @@ func (w *sentinelCluster) primary(t *testing.T) string {
 	return ""
 }
 
-// settle waits until every Sentinel sees one primary, two replicas and two others, all
-// well, and returns the primary's host.
+// settle waits until every Sentinel sees a healthy primary, two replicas and two other Sentinels.
+// It returns the primary's host.
 func (w *sentinelCluster) settle(t *testing.T) string {
 	t.Helper()
-	harness.Fast.Until(t, "Redis and its Sentinels are well", func() error {
+	harness.Fast.Until(t, "Redis and its Sentinels are healthy", func() error {
 		time.Sleep(50 * time.Millisecond)
 		for _, host := range w.hosts {
 			m, err := harness.RedisMap(w.ask(t, host, "master", masterName))
@@ -128,7 +128,7 @@ func (w *sentinelCluster) settle(t *testing.T) string {
 	return w.primary(t)
 }
 
-// failover is a planned one.
+// failover starts a planned failover.
 func (w *sentinelCluster) failover(t *testing.T) {
 	t.Helper()
 	if answer, err := w.ask(t, w.hosts[0], "failover", masterName); err != nil {

@@ -95,7 +95,8 @@ func insertRow(k int) string {
 	return fmt.Sprintf("insert into rows values (%d) on conflict do nothing", k)
 }
 
-// awaitTableRows waits until the cluster has converged and every node is healthy and has these rows.
+// awaitTableRows waits until the cluster has converged and every node is healthy and has these
+// rows.
 func (c *localCluster) awaitTableRows(t *testing.T, want string) model.Report {
 	t.Helper()
 	return c.awaitWith(t, longWait, "rows "+want, func(r model.Report) error {
@@ -122,7 +123,7 @@ func (c *localCluster) setStandby(t *testing.T, policy model.StandbyPolicy) {
 	c.publish(t)
 }
 
-// demote returns the final position.
+// demote turns the cluster into a standby, and returns its final WAL position.
 func (c *localCluster) demote(t *testing.T, sources ...string) string {
 	t.Helper()
 	c.setStandby(t, model.StandbyPolicy{Demote: true, Sources: sources})
@@ -183,7 +184,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 		}
 	}
 	runScenarios(t, []scenario{
-		{"follows the archive", func(t *testing.T) {
+		{"replicates from the WAL archive", func(t *testing.T) {
 			east.publish(t)
 			east.onPrimary(t, createRows, insertRow(1))
 			east.awaitOwnBackup(t)
@@ -216,7 +217,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			west.onPrimary(t, insertRow(5), switchWAL)
 			west.awaitTableRows(t, "1 2 3 4 5")
 			if n := preservedCopies(east.awaitTableRows(t, "1 2 3 4 5")); n > 0 {
-				t.Errorf("%d nodes of the demoted cluster needed a new copy", n)
+				t.Errorf("%d nodes of the demoted cluster had to be cloned", n)
 			}
 		}},
 		{"a live source cancels a forced promotion", func(t *testing.T) {
@@ -230,8 +231,8 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			east.awaitTableRows(t, "1 2 3 4 5")
 			east.awaitPromotionRefusal(t, "set standby.promote.attempt to 1")
 		}},
-		{"a forced promotion leaves the old site behind", func(t *testing.T) {
-			// A pause stands in for the outage in which the old site learns nothing.
+		{"a forced promotion fences the old site", func(t *testing.T) {
+			// A pause simulates an outage, during which the old site does not notice the promotion.
 			primary := west.awaitTableRows(t, "1 2 3 4 5")
 			west.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
@@ -364,7 +365,7 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	east.setStandby(t, model.StandbyPolicy{Sources: []string{standby}, Promote: &model.StandbyPromotion{At: final}})
 	east.onPrimary(t, insertRow(6))
 	if n := preservedCopies(east.awaitTableRows(t, "1 2 3 4 5 6")); n > 0 {
-		t.Errorf("%d nodes needed a new copy after two planned switches", n)
+		t.Errorf("%d nodes had to be cloned after two planned switches", n)
 	}
 	west.awaitTableRows(t, "1 2 3 4 5 6")
 }

@@ -20,9 +20,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// breakpoints are where an agent that is built for this stands still when it is told
-// to, so that no step is over before the power fails in it: what is put into
-// which file, before which lines.
+// breakpoints lists, by source file, the calls that withBreakpoints inserts into the agent and the
+// text that each precedes. An agent that halts there cannot finish a step before the power fails.
 var breakpoints = map[string][]struct{ before, put string }{
 	"upgrade/install/stage.go": {
 		{"\tdefer tarball.Close()", `halt("fetched")`},
@@ -30,13 +29,13 @@ var breakpoints = map[string][]struct{ before, put string }{
 		{"\t\ts.discard(in.SHA256)", `halt("in place")`},
 	},
 	"upgrade/install/trial.go": {
-		{"\t\tif err := s.saveTrial(engine, t); err != nil {\n\t\t\treturn err", `halt("way back made")`},
+		{"\t\tif err := s.saveTrial(engine, t); err != nil {\n\t\t\treturn err", `halt("rollback link created")`},
 		{"\t\tif err := s.link(engine, currentLink, name); err != nil", `halt("trial recorded")`},
-		{"\t\ts.log.Info(\"switched to a new release; it will be rolled back if it fails\"", `halt("on trial")`},
-		{"\t\t\ts.log.Info(\"switched back to the previous release\"", `halt("gone back to")`},
+		{"\t\ts.log.Info(\"switched to a new release; it will be rolled back if it fails\"", `halt("unconfirmed")`},
+		{"\t\t\ts.log.Info(\"switched back to the previous release\"", `halt("switched back")`},
 		{"\treturn t, nil\n}\n\n// startUnread", `halt("start counted")`},
-		{"\tif err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {\n\t\treturn t,", `halt("about to be put back")`},
-		{"\tt.PutBack = why\n", `halt("put back")`},
+		{"\tif err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {\n\t\treturn t,", `halt("about to roll back")`},
+		{"\tt.PutBack = why\n", `halt("rolled back")`},
 		{"\tif err := s.removeTrial(engine); err != nil {\n\t\treturn err", `halt("about to be confirmed")`},
 		{"\tif back, err := s.target(engine, backLink); err == nil && back == asInstalled", `halt("half confirmed")`},
 	},
@@ -45,12 +44,12 @@ var breakpoints = map[string][]struct{ before, put string }{
 		{"\tr.drop(s.ID)\n\tif err == nil && e.then != nil", `halt(string(s.Op) + " ended")`},
 	},
 	"agent/runner/node.go": {
-		{"\tif _, carried := s.Rollout.Passages[self]; carried {", `if t.Arrived { halt("arrived") }`},
-		{"\treturn r.deps.Store.Arrive(", `halt("about to arrive")`},
+		{"\tif _, carried := s.Rollout.Passages[self]; carried {", `if t.Arrived { halt("rejoined") }`},
+		{"\treturn r.deps.Store.Arrive(", `halt("about to rejoin")`},
 	},
 	"agent/run.go": {
 		{"\tif n.deps.Ready != nil {\n\t\tn.deps.Ready()", `halt("about to be ready")`},
-		{"\tstopServers()\n\tif reason.err == nil && reason.manual", `halt("about to end")`},
+		{"\tstopServers()\n\tif reason.err == nil && reason.manual", `halt("about to exit")`},
 	},
 	"agent/reconcile/loop.go": {
 		{"\t\tif err := t.propose(cmd); err != nil", `haltAll("before ", cmd)`},
@@ -62,8 +61,8 @@ var breakpoints = map[string][]struct{ before, put string }{
 	},
 }
 
-// haltFunction is in each package that has halts. What is named in the host's
-// /srv/halt is where the agent stands still, for as long as it is named there.
+// haltFunction is added to each package with breakpoints. It blocks while the host's /srv/halt
+// names the breakpoint.
 const haltFunction = `package %s
 
 import (
@@ -84,7 +83,7 @@ func halt(place string) {
 }
 `
 
-// haltAllFunction is for what one entry of Raft's log holds.
+// haltAllFunction provides a breakpoint for each move and step in a Raft command.
 const haltAllFunction = `package reconcile
 
 import "ferryman/agent/state"
@@ -99,7 +98,7 @@ func haltAll(when string, cmd state.Command) {
 }
 `
 
-// withBreakpoints has a build stand still where halts say.
+// withBreakpoints returns the build flag that inserts the breakpoints.
 func withBreakpoints(t *testing.T) (flag string) {
 	t.Helper()
 	files := map[string]string{"agent/reconcile/halt_all.go": haltAllFunction}
@@ -117,23 +116,23 @@ func withBreakpoints(t *testing.T) (flag string) {
 	return harness.Overlay(t, files)
 }
 
-// powerCut is a moment at which the power fails.
+// powerCut describes when and where the power fails.
 type powerCut struct {
-	at     string // where the agent halts
-	where  string // on which host: the first that comes there, the primary's, or that of Raft's leader before
-	cut    string // whose power fails: that host's if empty, or that of the host which is carried
+	at     string // the breakpoint
+	where  string // the host with the breakpoint
+	cut    string // the host that loses power, if it is another one
 	change func(*agentUpgradeTest, *testing.T)
 }
 
-// What is carried, and how.
-func toNewRelease(f *agentUpgradeTest, t *testing.T) { // to a release that no host has
+// The changes of the desired agent version that a powerCut can interrupt.
+func toNewRelease(f *agentUpgradeTest, t *testing.T) { // no host has it yet
 	f.offered++
 	f.good = fmt.Sprintf("0.2.%d", f.offered)
 	f.offer(t, f.good, "")
 	f.doc.Agent.Version = f.good
 }
 
-func toggleRelease(f *agentUpgradeTest, _ *testing.T) { // to what the hosts have, or have installed
+func toggleRelease(f *agentUpgradeTest, _ *testing.T) { // between two versions that all hosts have
 	if f.doc.Agent.Version == "" {
 		f.doc.Agent.Version = f.good
 	} else {
@@ -146,53 +145,53 @@ func toggleWithDemotion(f *agentUpgradeTest, t *testing.T) {
 	f.doc.Rollout.DemoteOnRestart = model.DemoteAlways
 }
 
-// toggleWithQuorumLoss is demoting where the power of one of the two hosts fails that vote
-// meanwhile: nobody leads until it is back, and the primary's lease may run out.
+// toggleWithQuorumLoss is toggleWithDemotion for cases in which one of the two remaining voters
+// loses power. There is no Raft leader until it returns, so the primary's lease may expire.
 func toggleWithQuorumLoss(f *agentUpgradeTest, t *testing.T) {
 	toggleWithDemotion(f, t)
 	f.losesQuorum = true
 }
 
-func toCrashingRelease(f *agentUpgradeTest, t *testing.T) { // to a canary that does not hold
+func toCrashingRelease(f *agentUpgradeTest, t *testing.T) { // it crashes on the canary
 	f.offered++
 	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
 	f.offer(t, f.doc.Agent.Version, `(sleep 3; kill -KILL $$) & exec "$real" agent`)
 }
 
-func toReleaseCrashingOnLastHost(f *agentUpgradeTest, t *testing.T) { // to what does not hold on the host that is carried last
+func toReleaseCrashingOnLastHost(f *agentUpgradeTest, t *testing.T) { // the Raft leader is updated last
 	r := f.currentReport(t)
 	f.offered++
 	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
 	f.offer(t, f.doc.Agent.Version, `[ "$(cat /etc/hostname)" != `+harness.NameOf(r, r.View.Self)+` ] || exit 1; exec "$real" agent`)
 }
 
-const firstHost, primaryHost, leaderHost, updatingHost = "the first", "the primary's", "the leader's", "the carried"
+const firstHost, primaryHost, leaderHost, updatingHost = "the first", "the primary's", "the leader's", "the updating node's"
 
 var agentCuts = []powerCut{
-	// A release comes to all hosts.
+	// Staging the release on all hosts.
 	{"stage begins", firstHost, "", toNewRelease},
 	{"fetched", leaderHost, "", toNewRelease},
 	{"unpacked", primaryHost, "", toNewRelease},
 	{"in place", firstHost, "", toNewRelease},
 	{"stage ended", primaryHost, "", toNewRelease},
-	// A host is carried.
+	// Updating one node.
 	{"switch begins", firstHost, "", toggleRelease},
-	{"way back made", primaryHost, "", toggleRelease},
+	{"rollback link created", primaryHost, "", toggleRelease},
 	{"trial recorded", leaderHost, "", toggleRelease},
-	{"on trial", firstHost, "", toggleRelease},
+	{"unconfirmed", firstHost, "", toggleRelease},
 	{"switch ended", primaryHost, "", toggleRelease},
 	{"exit begins", leaderHost, "", toggleRelease},
 	{"exit ended", primaryHost, "", toggleRelease},
-	{"about to end", firstHost, "", toggleRelease},
+	{"about to exit", firstHost, "", toggleRelease},
 	{"start counted", firstHost, "", toggleRelease},
 	{"start counted", primaryHost, "", toggleRelease},
 	{"about to be ready", primaryHost, "", toggleRelease},
 	{"about to be ready", leaderHost, "", toggleRelease},
-	{"about to arrive", firstHost, "", toggleRelease},
-	{"arrived", primaryHost, "", toggleRelease},
+	{"about to rejoin", firstHost, "", toggleRelease},
+	{"rejoined", primaryHost, "", toggleRelease},
 	{"about to be confirmed", leaderHost, "", toggleRelease},
 	{"half confirmed", primaryHost, "", toggleRelease},
-	// Raft's leader decides it.
+	// Decisions of the Raft leader.
 	{"before begin-passage", firstHost, "", toggleRelease},
 	{"after begin-passage", firstHost, "", toggleRelease},
 	{"after begin-passage", firstHost, updatingHost, toggleRelease},
@@ -212,24 +211,23 @@ var agentCuts = []powerCut{
 	{"begin transfer", leaderHost, "", toggleRelease},
 	{"end transfer", leaderHost, "", toggleRelease},
 	{"after part", firstHost, "", toggleRelease},
-	// It goes back.
-	{"about to be put back", firstHost, "", toCrashingRelease},
-	{"put back", firstHost, "", toCrashingRelease},
+	// Rollback.
+	{"about to roll back", firstHost, "", toCrashingRelease},
+	{"rolled back", firstHost, "", toCrashingRelease},
 	{"after part", firstHost, "", toCrashingRelease},
-	{"gone back to", firstHost, "", toReleaseCrashingOnLastHost},
+	{"switched back", firstHost, "", toReleaseCrashingOnLastHost},
 	{"after part", firstHost, "", toReleaseCrashingOnLastHost},
 }
 
-// Agents on three hosts are carried while the power of a host fails, at each
-// step of the way there and back: of the host that is carried, the primary's
-// too, and of Raft's leader. Each time the rollout ends as without that, and
-// nothing of the step is left.
+// A host loses power at each step of an agent upgrade or rollback: the host that is being updated,
+// the primary's, or the Raft leader's. The rollout must end with its usual result, and leave no
+// partial files.
 func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) {
 	f := newAgentUpgradeTest(t, withBreakpoints(t))
 	program := harness.BuildAgent(t, f.installed, f.flags...)
 	for _, h := range labHosts {
-		// Also what starts releases, and puts them back, is to halt. And a database that the agent
-		// had to start so often would be left alone for a while.
+		// The installed binary starts and rolls back releases, so it needs the breakpoints too.
+		// Redis starts at boot, because the agent would back off after starting it so often.
 		f.copy(t, h, "/usr/bin/ferryman.new", program)
 		f.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman; systemctl enable redis-server; systemctl restart ferryman")
 		f.awaitHealthy(t)
@@ -238,7 +236,7 @@ func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) {
 	for _, cut := range agentCuts {
 		name := fmt.Sprintf("%s, %s host", cut.at, cut.where)
 		if cut.cut != "" {
-			name += ", and it is " + cut.cut + " that fails"
+			name += ", " + cut.cut + " host fails"
 		}
 		if !t.Run(name, func(t *testing.T) { f.powerCut(t, cut) }) {
 			return
@@ -259,20 +257,20 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	}
 	f.publish(t, wanted, time.Second)
 	host := ""
-	harness.Fast.Until(t, "an agent is there", func() error {
+	harness.Fast.Until(t, "an agent reaches the breakpoint", func() error {
 		for _, h := range on {
 			if harness.Exists(hostPath(h, "/var/lib/ferryman/halted")) {
 				host = h
 				return nil
 			}
 		}
-		return errors.New("none is")
+		return errors.New("none so far")
 	})
 	switch cut.cut {
 	case updatingHost:
 		r := f.currentReport(t)
 		if len(r.State.Rollout.Passages) != 1 {
-			t.Fatalf("one host is to be carried\n%s", harness.EventLog(r))
+			t.Fatalf("want exactly one node update in progress\n%s", harness.EventLog(r))
 		}
 		for id := range r.State.Rollout.Passages {
 			host = harness.NameOf(r, id)
@@ -293,13 +291,13 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	r := f.awaitRollout(t)
 	f.doc.Rollout.DemoteOnRestart = ""
 
-	// It ended as without the cut.
+	// The power loss must not change the result.
 	status := model.PartComplete
 	if strings.HasPrefix(wanted, "0.3.") {
 		status, f.doc.Agent.Version = model.PartReverted, at
 	}
 	if part := r.State.Rollout.Parts[model.PartAgents]; part.Status != status {
-		t.Errorf("agents are %s: %s; want them to be %s\n%s", part.Status, part.Reason, status, harness.EventLog(r))
+		t.Errorf("the agent rollout is %s: %s; want %s\n%s", part.Status, part.Reason, status, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, cmp.Or(f.doc.Agent.Version, f.installed))
 	for id, m := range r.State.Members {
@@ -307,24 +305,24 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 			t.Errorf("%s is a %s\n%s", m.Name, r.View.Raft[id], harness.EventLog(r))
 		}
 		if m.Name != host && !f.losesQuorum && harness.StartID(t, r, m.Name) != harness.StartID(t, before, m.Name) {
-			t.Errorf("the database of %s was started anew, and the power of %s failed\n%s", m.Name, host, harness.EventLog(r))
+			t.Errorf("the database on %s was restarted, although only %s lost power\n%s", m.Name, host, harness.EventLog(r))
 		}
 	}
 	if got, was := r.State.Primary.Epoch, before.State.Primary.Epoch; got != was && host != harness.PrimaryHost(before) && !f.losesQuorum {
-		t.Errorf("epoch %d came after %d, and it was not the primary's host whose power failed\n%s", got, was, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d, although the primary's host did not lose power\n%s", got, was, harness.EventLog(r))
 	}
 	f.losesQuorum = false
 	for _, h := range labHosts {
 		f.awaitCleanStore(t, h)
 	}
-	t.Logf("%s failed; all was as it should be after %s; the primary was %s of epoch %d and is %s of epoch %d", host,
+	t.Logf("%s lost power; recovered after %s; the primary was %s of epoch %d and is %s of epoch %d", host,
 		time.Since(began).Round(100*time.Millisecond), harness.PrimaryHost(before), before.State.Primary.Epoch, harness.PrimaryHost(r), r.State.Primary.Epoch)
 }
 
-// resetFailoverLimit forgets the failovers so far, as a person does who knows why they were.
+// resetFailoverLimit resets the count of recent failovers, as `ferryman failover` does.
 func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 	t.Helper()
-	harness.Fast.Until(t, "the failovers are forgotten", func() error {
+	harness.Fast.Until(t, "the failover limit is reset", func() error {
 		c, err := rpc.DialControl(filepath.Join(f.lab(t, "root", labHosts[0]), "run/ferryman/agent.sock"))
 		if err != nil {
 			return err
@@ -334,28 +332,28 @@ func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 	})
 }
 
-// awaitCleanStore waits until a host has only what is whole, and what is current is the
-// wanted release, on trial no more.
+// awaitCleanStore waits until a host's release store has no partial files, and the desired release
+// is current and confirmed.
 func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 	t.Helper()
 	base := hostPath(host, "/var/lib/ferryman/releases")
-	harness.Fast.Until(t, "the store of "+host+" is clean", func() error {
+	harness.Fast.Until(t, "the release store of "+host+" is clean", func() error {
 		current, err := os.Readlink(filepath.Join(base, "releases", model.AgentEngine, "current"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		if v := f.doc.Agent.Version; v != "" && !strings.HasPrefix(current, v+"-") || v == "" && current != "" && current != "installed" {
-			return fmt.Errorf("current leads to %q, want %q", current, v)
+			return fmt.Errorf("current points to %q, want %q", current, v)
 		}
 		trial := struct{ Version, PutBack string }{}
 		raw, err := os.ReadFile(filepath.Join(base, "releases", model.AgentEngine, "trial.json"))
 		if err == nil {
 			err = json.Unmarshal(raw, &trial)
 		}
-		// One of another release was put back, also where the power failed before that was written
-		// down.
+		// A trial.json of another release means that it was rolled back, even if the power failed
+		// before that was recorded.
 		if !errors.Is(err, fs.ErrNotExist) && (err != nil || trial.PutBack == "" && trial.Version == f.doc.Agent.Version) {
-			return fmt.Errorf("a trial is open: %s %v", raw, err)
+			return fmt.Errorf("an upgrade is unconfirmed: %s %v", raw, err)
 		}
 		downloads, err := os.ReadDir(filepath.Join(base, "downloads"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -367,7 +365,7 @@ func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 		}
 		for _, e := range slices.Concat(downloads, entries) {
 			if name := e.Name(); !strings.HasPrefix(name, "0.") && !slices.Contains([]string{"current", "previous", "back", "trial.json"}, name) {
-				return fmt.Errorf("%s was left", name)
+				return fmt.Errorf("%s was left behind", name)
 			}
 		}
 		return nil

@@ -19,19 +19,19 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// agentUpgradeTest is a site whose agents are carried to releases of the agent.
+// agentUpgradeTest is a Redis cluster whose agents are upgraded.
 type agentUpgradeTest struct {
 	redisCluster
 	rec         *harness.Recorder
 	doc         model.Document
-	installed   string   // the version that the hosts have installed
-	flags       []string // with which releases are built
-	offered     int      // releases, and the newest that holds
+	installed   string   // the version of the installed package
+	flags       []string // build flags for the releases
+	offered     int      // the number of releases so far; good is the newest working one
 	good        string
-	losesQuorum bool // too few may vote for Raft to have a leader
+	losesQuorum bool // the current case leaves Raft without a quorum
 }
 
-// newAgentUpgradeTest forms the cluster. Releases are built with these flags.
+// newAgentUpgradeTest bootstraps the cluster. Releases are built with the given flags.
 func newAgentUpgradeTest(t *testing.T, flags ...string) *agentUpgradeTest {
 	t.Helper()
 	s := newRedisCluster(t)
@@ -42,30 +42,30 @@ func newAgentUpgradeTest(t *testing.T, flags ...string) *agentUpgradeTest {
 	return f
 }
 
-// startRecorder has every database written to, until f.e is asked.
+// startRecorder starts writing to every database.
 func (f *agentUpgradeTest) startRecorder(t *testing.T) {
 	t.Helper()
 	f.rec = harness.StartRecorder(t, f.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 }
 
-// agentWrapper is the program of a release that is not what it should be: $real is
-// the agent beside it, of the version that the release has.
+// agentWrapper begins the script of a broken release. $real is the real agent of the same version.
 const agentWrapper = `#!/bin/sh
 real=$(dirname "$0")/real
 case $1 in agent) ;; *) exec "$real" "$@" ;; esac
 `
 
-// brokenAgents are releases of the agent that start and do not hold, by what their
-// program does as the agent, and what is said of them.
-var brokenAgents = []struct{ name, does, said string }{
-	{"says that it is ready, and ends with 0", "exec systemd-notify --ready", "exited unexpectedly 2 times"},
+// brokenAgents are agent releases that fail after they start: each has a name, a shell command, and
+// the expected reason for the rollback.
+var brokenAgents = []struct{ name, does, reason string }{
+	{"reports ready and exits with status 0", "exec systemd-notify --ready", "exited unexpectedly 2 times"},
 	{"cannot read the configuration", `exec "$real" agent --config /etc/ferryman/none.yaml`, "exited unexpectedly 2 times"},
 	{"hangs before it is ready", "exec sleep 3600", "did not rejoin the cluster within 15s"},
 	{"cannot reach its peers", `FERRYMAN_NODE_LISTEN=127.0.0.1:7440 exec "$real" agent`, "did not rejoin the cluster within 15s"},
 	{"dies after 20 seconds", `(sleep 20; kill -KILL $$) & exec "$real" agent`, "exited unexpectedly 2 times"},
 }
 
-// offer puts a release of the agent on every host, and into the document.
+// offer copies an agent release to every host and adds it to the desired state. If does is not
+// empty, the release runs that shell command instead of the agent.
 func (f *agentUpgradeTest) offer(t *testing.T, version, does string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -99,7 +99,7 @@ func (f *agentUpgradeTest) offer(t *testing.T, version, does string) {
 	f.doc.Releases[model.ReleaseKey(model.AgentEngine, version)] = model.Release{Archive: &a}
 }
 
-// publish makes a version of the agent the desired one, after so much of a bake.
+// publish publishes a desired state with this agent version and bake time.
 func (f *agentUpgradeTest) publish(t *testing.T, version string, bake time.Duration) {
 	t.Helper()
 	one := 1
@@ -116,42 +116,41 @@ func (f *agentUpgradeTest) publish(t *testing.T, version string, bake time.Durat
 	}
 }
 
-// awaitRollout waits until the rollout of the document is over and all is quiet. A
-// longer lease, for an agent that was restarted, may still run.
+// awaitRollout waits until the rollout has ended and the cluster is idle. The extended lease of an
+// agent restart may still be running.
 func (f *agentUpgradeTest) awaitRollout(t *testing.T) model.Report {
 	t.Helper()
 	return f.awaitWith(t, harness.Fast, "the rollout ends", func(r model.Report) error {
 		if ro := r.State.Rollout; ro == nil || ro.Generation != f.doc.Generation || ro.Open() {
-			return fmt.Errorf("the rollout of generation %d is not over\n%s", f.doc.Generation, harness.EventLog(r))
+			return fmt.Errorf("the rollout of generation %d has not ended\n%s", f.doc.Generation, harness.EventLog(r))
 		}
-		svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot) // a new leader may not have heard of it
+		svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot) // a new leader may have no status yet
 		return harness.Idle(f.doc, svc.Instance.Version)(r)
 	})
 }
 
-// Agents on three hosts with systemd are carried to another release and back
-// while a client writes, also when the power of the host fails in the middle; a
-// release that does not hold costs nothing but itself.
+// Agents are upgraded and downgraded under writes, also through a power loss. A broken release is
+// rolled back without affecting the databases.
 func TestAgentUpgradesOnHosts(t *testing.T) {
 	f := newAgentUpgradeTest(t)
 	f.startRecorder(t)
 	f.offer(t, "0.2.0", "")
 	runScenarios(t, []scenario{
-		{"there and back", f.upgradeAndDowngrade},
+		{"upgrade and downgrade", f.upgradeAndDowngrade},
 		{"power cuts", f.powerCuts},
-		{"unsound", f.rollBackBrokenAgents},
+		{"broken releases", f.rollBackBrokenAgents},
 		{"full disk", f.fullDisk},
 	}...)
 	f.rec.Verify(t, f.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// upgradeAndDowngrade carries all agents to the release, and back to what is installed.
-// How long writes wait then is to be held against a time in which nothing happens.
+// upgradeAndDowngrade upgrades all agents and returns to the installed version. It logs the write
+// downtime beside that of an idle period.
 func (f *agentUpgradeTest) upgradeAndDowngrade(t *testing.T) {
 	before := f.awaitRollout(t)
 	quiet := time.Now()
 	time.Sleep(5 * time.Second)
-	t.Logf("the longest time without a write of a quiet %s was %s, and the slowest write took %s", time.Since(quiet).Round(100*time.Millisecond),
+	t.Logf("in an idle period of %s, the longest time without a write was %s, and the slowest write took %s", time.Since(quiet).Round(100*time.Millisecond),
 		f.gapSince(f.rec, quiet), f.slowestWriteSince(f.rec, quiet))
 	for _, v := range []struct{ want, runs string }{{"0.2.0", "0.2.0"}, {"", f.installed}} {
 		at := time.Now()
@@ -166,14 +165,14 @@ func (f *agentUpgradeTest) upgradeAndDowngrade(t *testing.T) {
 	}
 }
 
-// powerCuts takes the power from the first host that is carried, at several
-// moments of its passage. The rollout goes on when it is back.
+// powerCuts cuts the power of the first updated host at several stages of its update. The rollout
+// must continue when the host returns.
 func (f *agentUpgradeTest) powerCuts(t *testing.T) {
 	dir := "/var/lib/ferryman/releases/releases/ferryman/"
 	for i, cut := range []struct{ name, holds string }{
-		{"on trial", "-e " + dir + "trial.json"},
+		{"unconfirmed", "-e " + dir + "trial.json"},
 		{"started", "-n \"$(grep -s '\"starts\":1' " + dir + "trial.json)\""},
-		{"arrived", "-n \"$(grep -s '\"arrived\":true' " + dir + "trial.json)\""},
+		{"rejoined", "-n \"$(grep -s '\"arrived\":true' " + dir + "trial.json)\""},
 	} {
 		t.Run(cut.name, func(t *testing.T) {
 			before := f.awaitRollout(t)
@@ -183,14 +182,14 @@ func (f *agentUpgradeTest) powerCuts(t *testing.T) {
 			}
 			f.publish(t, version, 2*time.Second)
 			host := ""
-			harness.Fast.Until(t, "a host is carried", func() error {
+			harness.Fast.Until(t, "the agent upgrade reaches that point on a host", func() error {
 				for _, h := range labHosts {
 					if _, err := f.try(h, "sh", "-c", "test "+cut.holds); err == nil {
 						host = h
 						return nil
 					}
 				}
-				return errors.New("none is")
+				return errors.New("none so far")
 			})
 			f.lab(t, "kill", host)
 			f.lab(t, "start", host)
@@ -201,8 +200,8 @@ func (f *agentUpgradeTest) powerCuts(t *testing.T) {
 	}
 }
 
-// rollBackBrokenAgents carries the agents to releases that do not hold. Each is put back by
-// the first host that has it, and no other gets it.
+// rollBackBrokenAgents rolls out each broken release. The first host must roll it back, and no
+// other may run it.
 func (f *agentUpgradeTest) rollBackBrokenAgents(t *testing.T) {
 	for i, bad := range brokenAgents {
 		t.Run(bad.name, func(t *testing.T) {
@@ -213,13 +212,13 @@ func (f *agentUpgradeTest) rollBackBrokenAgents(t *testing.T) {
 			at := time.Now()
 			f.publish(t, version, 55*time.Second)
 			r := f.awaitRollout(t)
-			t.Logf("it was put back, and all is as before, after %s; the longest time without a write was %s", time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
+			t.Logf("rolled back after %s; the longest time without a write was %s", time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
 			part := r.State.Rollout.Parts[model.PartAgents]
-			if part.Status != model.PartReverted || !strings.Contains(part.Reason, bad.said) {
-				t.Errorf("agents are %s: %s; want them to be reverted because it %s\n%s", part.Status, part.Reason, bad.said, harness.EventLog(r))
+			if part.Status != model.PartReverted || !strings.Contains(part.Reason, bad.reason) {
+				t.Errorf("the agent rollout is %s: %s; want it reverted because the agent %s\n%s", part.Status, part.Reason, bad.reason, harness.EventLog(r))
 			}
 			if q, ok := r.State.Quarantined[f.doc.Releases[model.ReleaseKey(model.AgentEngine, version)].Digest()]; !ok {
-				t.Errorf("it is not in quarantine, only %v", q)
+				t.Errorf("the release is not quarantined; got %v", q)
 			}
 			checkAgentRestarts(t, before, r, 1)
 			f.doc.Agent.Version = old
@@ -229,8 +228,8 @@ func (f *agentUpgradeTest) rollBackBrokenAgents(t *testing.T) {
 	f.awaitRollout(t)
 }
 
-// checkAgentRestarts wants so many agents to have been started anew, each to be of the
-// version that it was, and no database to know of it.
+// checkAgentRestarts checks that exactly want agents were restarted, that each still has its
+// previous version, and that no database was restarted.
 func checkAgentRestarts(t *testing.T, before, r model.Report, want int) {
 	t.Helper()
 	got := 0
@@ -243,16 +242,16 @@ func checkAgentRestarts(t *testing.T, before, r model.Report, want int) {
 			t.Errorf("%s runs agent %s, before %s", name, now.Agent.Version, was.Agent.Version)
 		}
 		if now.Services[0].Unit.StartID != was.Services[0].Unit.StartID {
-			t.Errorf("the database of %s was started anew", name)
+			t.Errorf("the database on %s was restarted", name)
 		}
 	}
 	if got != want {
-		t.Errorf("%d agents were started anew, want %d\n%s", got, want, harness.EventLog(r))
+		t.Errorf("%d agents were restarted, want %d\n%s", got, want, harness.EventLog(r))
 	}
 }
 
-// fullDisk has a release fill the disk of its host before it ends: the way back
-// takes no room.
+// fullDisk rolls out a release that fills the disk and exits. The rollback must work without free
+// space.
 func (f *agentUpgradeTest) fullDisk(t *testing.T) {
 	f.awaitRollout(t)
 	for _, h := range labHosts {
@@ -273,26 +272,25 @@ func (f *agentUpgradeTest) fullDisk(t *testing.T) {
 				return nil
 			}
 		}
-		return errors.New("none is")
+		return errors.New("none so far")
 	})
-	harness.Fast.Until(t, "the release is put back", func() error {
+	harness.Fast.Until(t, "the release is rolled back", func() error {
 		link, err := os.Readlink(filepath.Join(f.lab(t, "root", host), "/var/lib/ferryman/releases/releases/ferryman/current"))
 		if err == nil && strings.HasPrefix(link, "0.4.0") {
-			err = fmt.Errorf("it leads to %s", link)
+			err = fmt.Errorf("current points to %s", link)
 		}
 		return err
 	})
 	f.run(t, host, "rm /var/lib/ferryman/full; systemctl restart ferryman")
 	r := f.awaitRollout(t)
 	if part := r.State.Rollout.Parts[model.PartAgents]; part.Status != model.PartReverted {
-		t.Errorf("agents are %s: %s\n%s", part.Status, part.Reason, harness.EventLog(r))
+		t.Errorf("the agent rollout is %s: %s\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, harness.StatusOf(t, r, harness.Replicas(r)[0]).Agent.Version)
 }
 
-// Once all agents are of a release that raises the format of the replicated
-// state, one that does not know it cannot come back: the first host that tries
-// puts the newer release back, and no other does.
+// After the state format was raised, a downgrade to an agent without that format fails. The first
+// host rolls back to the newer release, and no other host tries.
 func TestAgentDowngradeToOlderFormatIsRolledBack(t *testing.T) {
 	f := newAgentUpgradeTest(t, harness.NewerFormat(t))
 	f.startRecorder(t)
@@ -307,12 +305,12 @@ func TestAgentDowngradeToOlderFormatIsRolledBack(t *testing.T) {
 	t.Logf("%s was refused after %s; the longest time without a write was %s", f.installed, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
 	for _, name := range harness.Names(r) {
 		if harness.StatusOf(t, r, name).PutBack != nil && !strings.Contains(f.run(t, name, "journalctl --unit ferryman --output cat"), fmt.Sprintf("the state has format %d; this agent supports up to %d", state.Format+1, state.Format)) {
-			t.Errorf("the log of %s does not say why", name)
+			t.Errorf("the log of %s does not give the reason", name)
 		}
 	}
 	part := r.State.Rollout.Parts[model.PartAgents]
 	if part.Status != model.PartReverted || !strings.Contains(part.Reason, "exited unexpectedly 2 times") {
-		t.Errorf("agents are %s: %s; want them to be reverted, because the older one ends\n%s", part.Status, part.Reason, harness.EventLog(r))
+		t.Errorf("the agent rollout is %s: %s; want it reverted because the older agent exits\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, "0.2.0")
 	checkAgentRestarts(t, before, r, 1)

@@ -26,7 +26,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// serverFiles are what the api-server's host has.
+// serverFiles are the files on the api-server's host.
 var serverFiles = map[string]string{
 	"/etc/ferryman/api-server.yaml": "{listen: \"10.78.0.2:7480\", file: /etc/ferryman/desired.yaml}\n",
 	"/etc/ferryman/desired.yaml": fmt.Sprintf(`
@@ -43,7 +43,7 @@ WantedBy=multi-user.target
 `,
 }
 
-// labHosts are those of this lab that are to be a cluster.
+// labHosts are the lab's database hosts.
 var labHosts = hostsOfLab()
 
 func hostsOfLab() (out []string) {
@@ -54,11 +54,12 @@ func hostsOfLab() (out []string) {
 	return out
 }
 
-// labCluster is a lab whose hosts are about to be a cluster.
+// labCluster is the fixture of the lab tests: the hosts of a lab, and the cluster on them.
+// postgresCluster, redisCluster and ndbCluster add what is specific to an engine.
 type labCluster struct {
 	wait     harness.Wait // used by await
 	script   string
-	instance string // of the cluster; empty for the default one
+	instance string // the named instance; empty for the default one
 }
 
 func newLabCluster(t *testing.T) labCluster {
@@ -78,14 +79,14 @@ func newLabCluster(t *testing.T) labCluster {
 				}
 			}
 			if t.Failed() {
-				t.Logf("the agent of %s ends with (%v):\n%s", h, err, out[max(0, len(out)-20000):])
+				t.Logf("the agent's log on %s ends with (%v):\n%s", h, err, out[max(0, len(out)-20000):])
 			}
 		}
 	})
 	return s
 }
 
-// lab says a command of scripts/lab/lab, and returns what it prints.
+// lab runs a command of scripts/lab/lab and returns its output.
 func (s labCluster) lab(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(s.script, args...).CombinedOutput()
@@ -95,13 +96,13 @@ func (s labCluster) lab(t *testing.T, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// try runs a command on a host.
+// try runs a command on a host, and returns its output and error.
 func (s labCluster) try(host string, command ...string) (string, error) {
 	out, err := exec.Command(s.script, append([]string{"exec", host}, command...)...).CombinedOutput()
 	return string(out), err
 }
 
-// run runs lines of a shell on a host, as root.
+// run runs a shell script on a host as root, and fails the test if the script fails.
 func (s labCluster) run(t *testing.T, host, lines string) string {
 	t.Helper()
 	return s.lab(t, "exec", host, "sh", "-euc", lines)
@@ -131,7 +132,8 @@ func (s labCluster) onAll(t *testing.T, script string) {
 	s.onEach(t, script, labHosts...)
 }
 
-// ferryman is what ferryman says to a command on a host, once a leader answers it.
+// ferryman runs a ferryman command on a host and returns its output. It retries until the command
+// succeeds or the cluster refuses it.
 func (s labCluster) ferryman(t *testing.T, host, command string) (out string) {
 	t.Helper()
 	harness.Fast.Until(t, host+": ferryman "+command, func() (err error) {
@@ -146,7 +148,7 @@ func (s labCluster) ferryman(t *testing.T, host, command string) (out string) {
 	return strings.TrimSpace(out)
 }
 
-// put writes files on a host.
+// put writes files on a host, replacing NAME and ADDRESS with those of the host.
 func (s labCluster) put(t *testing.T, host string, files map[string]string) {
 	t.Helper()
 	root := s.lab(t, "root", host)
@@ -158,10 +160,10 @@ func (s labCluster) put(t *testing.T, host string, files map[string]string) {
 	}
 }
 
-// addressOf is where a host is, as scripts/lab/lab has it.
+// addressOf returns the IP address that scripts/lab/lab gives a host.
 func addressOf(host string) string { return "10.77.0.1" + strings.TrimPrefix(host, "n") }
 
-// copy puts a file of this machine on a host.
+// copy copies a local file to a host.
 func (s labCluster) copy(t *testing.T, host, to, from string) {
 	t.Helper()
 	if err := sandbox.CopyFile(filepath.Join(s.lab(t, "root", host), to), from); err != nil {
@@ -169,7 +171,7 @@ func (s labCluster) copy(t *testing.T, host, to, from string) {
 	}
 }
 
-// deb is the package of ferryman.
+// deb returns the path of the Ferryman package.
 func deb(t *testing.T) string {
 	t.Helper()
 	debs, err := filepath.Glob(filepath.Join(os.Getenv("LAB_PACKAGES"), "first", "*.deb"))
@@ -181,7 +183,7 @@ func deb(t *testing.T) string {
 
 const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "
 
-// installAPIServer makes the host beside the others that of the api-server.
+// installAPIServer installs Ferryman and the given files on the api host.
 func (s labCluster) installAPIServer(t *testing.T, files map[string]string) {
 	t.Helper()
 	s.copy(t, "api", "/srv/ferryman.deb", deb(t))
@@ -191,7 +193,7 @@ func (s labCluster) installAPIServer(t *testing.T, files map[string]string) {
 
 const startServer = "systemctl daemon-reload && systemctl enable --now api-server"
 
-// report is what the leader knows, from whichever agent answers.
+// report returns the Raft leader's report, through the first agent that responds.
 func (s labCluster) report(ctx context.Context) (model.Report, error) {
 	failed := []error{errors.New("no host has a report")}
 	for _, h := range labHosts {
@@ -249,23 +251,22 @@ func (s labCluster) awaitHealthy(t *testing.T) model.Report {
 	return r
 }
 
-// checkHealthy is what guarded says, of the version that the hosts happen to have.
+// checkHealthy is harness.FailoverReady for the accepted desired state and the running version.
 func checkHealthy(r model.Report) error {
 	if r.State.Accepted == nil {
-		return errors.New("no document is accepted")
+		return errors.New("no desired state has been accepted")
 	}
 	doc, p := r.State.Accepted.Document, r.State.Primary
 	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
 	return harness.FailoverReady(harness.FailoverArmed(harness.Idle(doc, svc.Instance.Version), model.DefaultLeaseTTL, svc.Instance.SyncReplicas))(r)
 }
 
-// awaitNewPrimary waits until another node than that of before is the primary and
-// takes writes.
+// awaitNewPrimary waits until another node is the primary and accepts writes.
 func (s labCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
 	after := s.awaitWith(t, harness.Fast, "another primary", func(r model.Report) error {
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
-			return errors.New("the primary is still that of before")
+			return errors.New("the primary has not changed")
 		}
 		return rec.WroteSince(r.State.Primary.Since)
 	})
@@ -275,52 +276,51 @@ func (s labCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before 
 	return after
 }
 
-// ports are those that hosts of a lab listen on.
+// ports are the ports that lab hosts listen on.
 var ports = []string{"7440", "6379", telemetryPort}
 
-// checkIsolated asserts that nobody gets in from outside: of an attempt to connect to
-// each port of a host nothing arrives, and nothing ever did. Every stage begins
-// and ends with it.
+// checkIsolated checks that connections from outside the lab's network are dropped, and that none
+// was ever accepted. It runs before and after every test.
 func (s labCluster) checkIsolated(t *testing.T) {
 	t.Helper()
 	before := s.droppedPackets(t)
-	// Each attempt is waited for until it is under way.
+	// The script waits until each attempt has sent its SYN.
 	out := s.run(t, "api", fmt.Sprintf(`exec timeout 10 bash -c 'for port in %s; do (exec 3<>/dev/tcp/%s/$port && echo "$port is open") 2>&1 & done
 		while [ -n "$(jobs -r)" ] && [ $(ss -Htn state syn-sent | wc -l) -lt %d ]; do sleep 0.02; done; kill $(jobs -p) 2>/dev/null || true'`, strings.Join(ports, " "), labHosts[0], len(ports)))
 	if out != "" {
-		t.Errorf("%s answers outside: %s", labHosts[0], out)
+		t.Errorf("%s is reachable from outside the lab: %s", labHosts[0], out)
 	}
 	if n := s.droppedPackets(t) - before; n < len(ports) {
-		t.Errorf("of %d attempts to connect from outside %d packets were dropped: the rule does not stand", len(ports), n)
+		t.Errorf("the firewall rule is missing: %d connection attempts from outside caused only %d dropped packets", len(ports), n)
 	}
 }
 
 func (s labCluster) droppedPackets(t *testing.T) int {
 	t.Helper()
-	n, err := strconv.Atoi(s.lab(t, "blocked")) // which fails if a connection was let in
+	n, err := strconv.Atoi(s.lab(t, "blocked")) // fails if a connection was accepted
 	if err != nil {
 		t.Fatal(err)
 	}
 	return n
 }
 
-// reboot restarts a host calmly, and waits until it votes again and its database
-// runs: as a replica, unless it is the primary's.
+// reboot reboots a host gracefully, and waits until it is a voter again and its database runs.
+// Unless the host is the primary, the database must be a read-only replica.
 func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen model.Report, away time.Duration) {
 	t.Helper()
 	m, _ := before.State.Member(host)
 	old, at := harness.StatusOf(t, before, host), time.Now()
-	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-	seen = s.awaitWith(t, harness.Fast, host+" votes again, with its database", func(r model.Report) error {
+	_, _ = s.try(host, "systemctl", "reboot") // the reboot may interrupt the command
+	seen = s.awaitWith(t, harness.Fast, host+" is a voter again, and its database runs", func(r model.Report) error {
 		n := r.View.Nodes[m.ID]
 		if n.Status.BootID == old.BootID || !n.CaughtUp || r.View.Raft[m.ID] != model.Voter {
-			return fmt.Errorf("its agent of boot %s has caught up: %v; it is a %s", n.Status.BootID, n.CaughtUp, r.View.Raft[m.ID])
+			return fmt.Errorf("its agent has boot ID %s; caught up: %v; it is a %s", n.Status.BootID, n.CaughtUp, r.View.Raft[m.ID])
 		}
 		if away == 0 {
 			away = time.Since(at).Round(100 * time.Millisecond)
 		}
 		if db, _ := n.Status.Service("db"); !db.Unit.Active || db.Unit.StartID == old.Services[0].Unit.StartID || !db.Instance.Running {
-			return fmt.Errorf("its database does not run: %s", db.Instance.Reason)
+			return fmt.Errorf("its database is not running: %s", db.Instance.Reason)
 		}
 		return nil
 	})
@@ -330,7 +330,8 @@ func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen
 	return seen, away
 }
 
-// awaitRejoin waits until a host that was lost is whole again. It is a replica.
+// awaitRejoin waits until the cluster is healthy, and checks that the host has rejoined as a
+// replica without another failover.
 func (s labCluster) awaitRejoin(t *testing.T, host string, since model.Report) {
 	t.Helper()
 	r := s.awaitHealthy(t)
@@ -343,7 +344,7 @@ func (s labCluster) gapSince(rec *harness.Recorder, at time.Time) time.Duration 
 	return harness.Gap(rec.Written(), rec.Least, at, time.Now()).Round(time.Millisecond)
 }
 
-// slowestWriteSince is how long the slowest write took of those that were sent since.
+// slowestWriteSince returns the latency of the slowest acknowledged write sent after at.
 func (s labCluster) slowestWriteSince(rec *harness.Recorder, at time.Time) (slowest time.Duration) {
 	for _, w := range rec.Written() {
 		if w.Outcome == harness.Acknowledged && w.Sent.After(at) {
@@ -353,7 +354,7 @@ func (s labCluster) slowestWriteSince(rec *harness.Recorder, at time.Time) (slow
 	return slowest.Round(time.Millisecond)
 }
 
-// hostPath is where the test finds the files of a host, also of one that is off.
+// hostPath returns the local path of a host's file. It works while the host is powered off.
 func hostPath(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
 
 // without returns a copy of hosts that lacks host.
@@ -361,11 +362,11 @@ func without(hosts []string, host string) []string {
 	return slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == host })
 }
 
-// awaitOutput waits until what a command of ferryman prints matches a pattern.
+// awaitOutput waits until the output of a ferryman command matches a pattern.
 func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
 	t.Helper()
 	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
-	harness.Slow.Until(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
+	harness.Slow.Until(t, fmt.Sprintf("ferryman %s prints %q", command, pattern), func() error {
 		if out, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(out) {
 			return errors.New(out)
 		}
@@ -373,8 +374,8 @@ func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
 	})
 }
 
-// runUndoable runs a command on a host, and another that undoes it when the function that it returns
-// is called, or else at the end of the scene.
+// runUndoable runs do on a host, and returns a function that runs undo. If that function is not
+// called, undo runs when the test ends.
 func (s labCluster) runUndoable(t *testing.T, host, do, undo string) func() {
 	t.Helper()
 	s.run(t, host, do)
@@ -387,14 +388,14 @@ func (s labCluster) runUndoable(t *testing.T, host, do, undo string) func() {
 	return back
 }
 
-// instanceOn is what the engine of a host says in a report.
+// instanceOn returns the reported state of a host's database.
 func instanceOn(r model.Report, host string) model.Instance {
 	m, _ := r.State.Member(host)
 	db, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
 	return db.Instance
 }
 
-// eventsBetween are the texts of the events that a later report has and an earlier one has not.
+// eventsBetween formats the events that after has and before lacks.
 func eventsBetween(before, after model.Report) string {
 	last := before.State.Events[len(before.State.Events)-1].Seq
 	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e model.Event) bool {
@@ -403,14 +404,14 @@ func eventsBetween(before, after model.Report) string {
 	return harness.EventLog(after)
 }
 
-// unitProperty is one of a unit.
+// unitProperty returns a property of a systemd unit.
 func (s labCluster) unitProperty(t *testing.T, host, unit, name string) string {
 	t.Helper()
 	return s.run(t, host, "systemctl show --value --property="+name+" "+unit)
 }
 
-// checkNoSystemdRestart asserts that systemd has started a unit only when it was told
-// to. Its own count of that begins anew when it is told to.
+// checkNoSystemdRestart checks that systemd never restarted a unit by itself. It reads the journal,
+// because a manual start resets NRestarts.
 func (s labCluster) checkNoSystemdRestart(t *testing.T, host, unit string) {
 	t.Helper()
 	if out := s.run(t, host, "journalctl --no-pager --output=cat --unit="+unit+" | grep 'Scheduled restart job' || true"); out != "" {
@@ -418,9 +419,8 @@ func (s labCluster) checkNoSystemdRestart(t *testing.T, host, unit string) {
 	}
 }
 
-// rebootAndAwaitBoot restarts a host, and waits until its boot is over: then the lab notes
-// its first process. No command is run on it meanwhile, as some hang in a host
-// that is about to end.
+// rebootAndAwaitBoot reboots a host, and waits until the lab has recorded its new init process. It
+// runs no command on the host meanwhile, because some hang during a shutdown.
 func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
 	t.Helper()
 	first := func() string {
@@ -428,10 +428,10 @@ func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
 		return string(pid)
 	}
 	before := first()
-	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
+	_, _ = s.try(host, "systemctl", "reboot") // the reboot may interrupt the command
 	harness.Fast.Until(t, host+" has booted again", func() error {
 		if now := first(); now == "" || now == before {
-			return errors.New("it has not")
+			return errors.New("not yet")
 		}
 		return nil
 	})
@@ -473,7 +473,7 @@ func (s labCluster) logUnitsOnFailure(t *testing.T) {
 	})
 }
 
-// mustFail runs a script that must fail, and print each of the texts.
+// mustFail runs a script, and checks that it fails and prints each of the texts.
 func (s labCluster) mustFail(t *testing.T, host, script string, texts ...string) {
 	t.Helper()
 	out, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)

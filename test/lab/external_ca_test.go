@@ -24,7 +24,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// externalCA is one of a company's own, which knows nothing of Ferryman.
+// externalCA is a certificate authority that Ferryman does not manage.
 type externalCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -37,7 +37,7 @@ func newExternalCA(t *testing.T) externalCA {
 	return a
 }
 
-// sign makes a key and its certificate; the first is the authority's own.
+// sign creates a key and a certificate. The first call creates the CA's self-signed one.
 func (a externalCA) sign(t *testing.T, c *x509.Certificate, life time.Duration) (*x509.Certificate, *ecdsa.PrivateKey) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -60,7 +60,7 @@ func (a externalCA) sign(t *testing.T, c *x509.Certificate, life time.Duration) 
 	return c, key
 }
 
-// renew gives a host a new key and a certificate, as the company's tool does.
+// renew installs a new key and certificate on a host, as an external tool would.
 func (a externalCA) renew(t *testing.T, host string, life time.Duration) {
 	t.Helper()
 	cert, key := a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: host}, URIs: []*url.URL{identity.Peer{Cluster: "orders", Name: host}.URI()},
@@ -92,9 +92,8 @@ func (a externalCA) renew(t *testing.T, host string, life time.Duration) {
 	}
 }
 
-// A company's own authority renews certificates that live for a minute, each time with a new
-// key, while every database is written to. Then all hosts are off until the certificates have
-// run out, and nobody renews them before the cluster is back.
+// An external CA renews one-minute certificates with new keys under writes. Then all hosts are
+// powered off until their certificates expire. The cluster must return before they are renewed.
 func TestExternalCARenewsCertificates(t *testing.T) {
 	m := &membershipTest{redisCluster: newRedisCluster(t)}
 	m.prepare(t, len(labHosts))
@@ -116,12 +115,12 @@ func TestExternalCARenewsCertificates(t *testing.T) {
 		for _, h := range labHosts {
 			a.renew(t, h, life)
 		}
-		m.joinToken(t, labHosts[0]) // agents look at their certificates when something is decided
+		m.joinToken(t, labHosts[0]) // a Raft commit makes agents reload certificates
 		m.awaitNewKeys(t)
 	}
 	rec.AwaitWrite(t)
 	if r := m.awaitHealthy(t); r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	t.Logf("each host had three new keys in %s; the longest time without a write was %s", time.Since(began).Round(100*time.Millisecond), m.gapSince(rec, began))
 
@@ -137,13 +136,13 @@ func TestExternalCARenewsCertificates(t *testing.T) {
 	rec.Verify(t, m.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// awaitNewKeys waits until the cluster knows the key that each host has now.
+// awaitNewKeys waits until the replicated state has each host's current key.
 func (m *membershipTest) awaitNewKeys(t *testing.T) {
 	t.Helper()
 	m.awaitWith(t, harness.Fast, "the new keys are known", func(r model.Report) error {
 		for _, h := range labHosts {
 			if member, _ := r.State.Member(h); !slices.Contains(member.Keys, identity.Fingerprint(certificateOf(t, h))) {
-				return fmt.Errorf("that of %s is not\n%s", h, harness.EventLog(r))
+				return fmt.Errorf("the key of %s is unknown\n%s", h, harness.EventLog(r))
 			}
 		}
 		return nil

@@ -20,26 +20,26 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The figures that take hosts: networks that are cut, and packages. They are tests, as all of the
-// lab is; scripts/bench-postgresql has them make more rounds than one.
+// This file has the benchmarks that need lab hosts, for partitions and packages. They run as tests;
+// scripts/bench-postgresql runs several rounds of each.
 
 func figureRounds() int {
 	n, _ := strconv.Atoi(os.Getenv("FERRYMAN_BENCH_ROUNDS"))
 	return max(n, 1)
 }
 
-// logFigure prints a line that scripts/bench-postgresql passes on.
+// logFigure logs a result in the format that scripts/bench-postgresql extracts.
 func logFigure(t *testing.T, what string, s harness.Series) {
 	t.Helper()
 	t.Logf("figure: %s: %s %.3f s (%.3f–%.3f), n %d", t.Name(), what,
 		s.At(0.5).Seconds(), s.At(0).Seconds(), s.At(1).Seconds(), len(s))
 }
 
-// clusterManager is Ferryman or Patroni, as a person works them.
+// clusterManager is Ferryman or Patroni, as an operator uses it.
 type clusterManager interface {
-	// primary waits until the two others follow it, and its loss would be answered.
+	// primary returns the primary once both replicas stream and failover is ready.
 	primary(t *testing.T) string
-	// enableSynchronous has commits wait for a standby.
+	// enableSynchronous makes commits wait for a standby.
 	enableSynchronous(t *testing.T)
 	// upgrade returns when all hosts run that version.
 	upgrade(t *testing.T, to debVersion)
@@ -47,7 +47,7 @@ type clusterManager interface {
 	idle(t *testing.T) (units string)
 }
 
-// allHosts is a report that names the servers, whoever manages them.
+// allHosts returns a report that lists only the servers' addresses, so it also works with Patroni.
 func allHosts(context.Context) (r model.Report, _ error) {
 	r.State.Members = map[model.NodeID]model.Member{}
 	for _, h := range labHosts {
@@ -57,11 +57,11 @@ func allHosts(context.Context) (r model.Report, _ error) {
 	return r, nil
 }
 
-// fastLoad is the client by which gaps are measured, to about 10 ms.
+// fastLoad measures write downtime to about 10 ms.
 var fastLoad = harness.Load{Writers: 1, Interval: 5 * time.Millisecond, Reports: time.Minute}
 
-// measure strikes in each round under a client that writes to every host, and returns how many
-// acknowledged writes are lost.
+// measure injects a fault in each round while a client writes to every host. It returns the number
+// of lost acknowledged writes.
 func (m minorTest) measure(t *testing.T, by clusterManager, inject func(primary string, rec *harness.Recorder)) (lost int) {
 	t.Helper()
 	var gaps, losses harness.Series
@@ -81,7 +81,7 @@ func (m minorTest) measure(t *testing.T, by clusterManager, inject func(primary 
 	return lost
 }
 
-// measureImpact reads back from a host what was acknowledged.
+// measureImpact reads the acknowledged writes back from a host.
 func measureImpact(t *testing.T, host string, attempts []harness.Attempt) harness.Impact {
 	t.Helper()
 	var all []harness.Write
@@ -103,7 +103,8 @@ func measureImpact(t *testing.T, host string, attempts []harness.Attempt) harnes
 	return d
 }
 
-// measurePartition cuts the primary off from the other hosts, and not from clients, until another takes writes.
+// measurePartition partitions the primary from the other hosts, but not from the clients, until
+// another host accepts writes.
 func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) {
 	t.Helper()
 	return m.measure(t, by, func(primary string, rec *harness.Recorder) {
@@ -111,9 +112,9 @@ func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) 
 			m.lab(t, "cut", primary, other)
 		}
 		elsewhere := func(w harness.Attempt) bool { return w.Succeeded() && w.Instance != primary+":5432" }
-		harness.Slow.Until(t, "another host takes writes", func() error {
+		harness.Slow.Until(t, "another host accepts writes", func() error {
 			if !slices.ContainsFunc(rec.Written(), elsewhere) {
-				return errors.New("none does")
+				return errors.New("none so far")
 			}
 			return nil
 		})
@@ -121,8 +122,8 @@ func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) 
 	})
 }
 
-// measureAll measures all, and wants nothing lost where that is promised. Upgrades go to the newer
-// version and to the older in turn.
+// measureAll runs all measurements. Upgrades and synchronous replication must lose no writes.
+// Upgrades alternate between the newer and the older version.
 func (m minorTest) measureAll(t *testing.T, by clusterManager) {
 	t.Run("upgrade", func(t *testing.T) {
 		var took harness.Series
@@ -141,7 +142,7 @@ func (m minorTest) measureAll(t *testing.T, by clusterManager) {
 	})
 	t.Run("cut-async", func(t *testing.T) {
 		if m.measurePartition(t, by) == 0 {
-			t.Error("no write is lost: the client did not reach the primary that was cut off")
+			t.Error("no write was lost, so the client did not reach the partitioned primary")
 		}
 	})
 	t.Run("cut-sync", func(t *testing.T) {
@@ -203,18 +204,18 @@ func (m ferrymanManager) primary(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer agent.Close()
-	harness.Slow.Until(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
+	harness.Slow.Until(t, "the failover limit is reset", func() error {
 		request := model.Request{Kind: model.RequestFailover, By: "a benchmark"}
 		return agent.Request(t.Context(), request)
 	})
-	return harness.PrimaryHost(m.await(t, "Raft's leader is elsewhere", harness.Holds(func(r model.Report) bool {
+	return harness.PrimaryHost(m.await(t, "the Raft leader is not on the primary's node", harness.Holds(func(r model.Report) bool {
 		return r.View.Self != r.State.Primary.Node && checkHealthy(r) == nil
 	})))
 }
 
 func (m ferrymanManager) enableSynchronous(t *testing.T) {
 	m.editWithSed(t, "s/engine: postgresql/&"+synchronous+"/")
-	m.await(t, "commits wait", harness.Holds(func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 }))
+	m.await(t, "commits are synchronous", harness.Holds(func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 }))
 }
 
 func (m ferrymanManager) upgrade(t *testing.T, to debVersion) {
@@ -222,7 +223,8 @@ func (m ferrymanManager) upgrade(t *testing.T, to debVersion) {
 	m.awaitVersion(t, to.number())
 }
 
-// TestFerrymanDowntimeBenchmark has no node watched for a while after its upgrade, as Patroni's are not.
+// TestFerrymanDowntimeBenchmark turns off the health observation after each node update, because
+// Patroni has none.
 func TestFerrymanDowntimeBenchmark(t *testing.T) {
 	m := newMinorTest(t)
 	unwatched := "sed -i 's/^rollout:.*/rollout: {canary: 0, minHealthy: 1ms}/' /etc/ferryman/desired.yaml"
@@ -238,7 +240,7 @@ type patroniManager struct {
 const patronictl = "patronictl -c /etc/patroni/patroni.yml "
 
 func (m *patroniManager) primary(t *testing.T) (leader string) {
-	harness.Slow.Until(t, "Patroni has a leader and two that stream", func() error {
+	harness.Slow.Until(t, "Patroni has a leader and two streaming replicas", func() error {
 		resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + resolve("n1:8008") + "/cluster")
 		if err != nil {
 			return err
@@ -261,7 +263,7 @@ func (m *patroniManager) primary(t *testing.T) (leader string) {
 		const streams = "select count(*) from pg_stat_replication where state = 'streaming'"
 		if count["leader"] != 1 || count["streaming"] != 2 || m.sync && count["sync_standby"] == 0 ||
 			m.sql(leader, streams) != "2" {
-			return fmt.Errorf("it has %v", cluster.Members)
+			return fmt.Errorf("its members are %v", cluster.Members)
 		}
 		return nil
 	})
@@ -278,7 +280,7 @@ func (m *patroniManager) idle(t *testing.T) string {
 	return "patroni etcd"
 }
 
-// upgrade takes the shortest way: the switchover is the old primary's restart.
+// upgrade takes the fastest route, in which the switchover also restarts the old primary.
 func (m *patroniManager) upgrade(t *testing.T, to debVersion) {
 	install := fmt.Sprintf(aptInstall+
 		"--allow-downgrades postgresql-15=%s postgresql-client-15=%[1]s libpq5=%[1]s\n", to)
@@ -291,11 +293,11 @@ func (m *patroniManager) upgrade(t *testing.T, to debVersion) {
 	m.primary(t)
 }
 
-// TestPatroniDowntimeBenchmark has the least timings that Patroni takes.
+// TestPatroniDowntimeBenchmark uses the shortest timeouts that Patroni allows.
 func TestPatroniDowntimeBenchmark(t *testing.T) {
 	m := &patroniManager{minorTest: newMinorTest(t)}
 	m.bootstrapPatroni(t)
-	m.run(t, labHosts[0], patronictl+"edit-config --force -s slots=null") // Ferryman's has none either
+	m.run(t, labHosts[0], patronictl+"edit-config --force -s slots=null") // as in Ferryman's cluster
 	m.mustSQL(t, m.primary(t), clientTables)
 	m.measureAll(t, m)
 }

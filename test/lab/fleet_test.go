@@ -81,7 +81,8 @@ func changedHosts(t *testing.T, out string) string {
 	return strings.Join(changed, " ")
 }
 
-// awaitServerOutput repeats a command on the api-server's host until it succeeds with matching output.
+// awaitServerOutput repeats a command on the api-server's host until it succeeds with matching
+// output.
 func (s labCluster) awaitServerOutput(t *testing.T, command, pattern string) {
 	t.Helper()
 	harness.Slow.Until(t, command, func() error {

@@ -41,7 +41,8 @@ func TestPostgreSQLGuide(t *testing.T) {
 	s.awaitSQL(t, c.primary, "select count(*) = 2 from pg_stat_replication where sync_state <> 'async'")
 }
 
-// redisGuide returns the blocks of a section, as on the day before the newer package came out.
+// redisGuide returns the code blocks of a section of the Redis guide, changed to install the older
+// package.
 func redisGuide(t *testing.T, section string) []string {
 	t.Helper()
 	blocks := guideBlocks(t, "redis/getting-started.md", section)

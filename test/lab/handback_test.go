@@ -86,12 +86,12 @@ type handBackTest struct {
 
 	mu       sync.Mutex
 	accepted map[string][]int // by host
-	refused  []error          // by the primary
+	refused  []error          // errors from the primary
 }
 
 func (s labCluster) instanceFlag() string { return config.Instance(s.instance).Flag() }
 
-// startWrites begins once the cluster is whole.
+// startWrites waits until the cluster is healthy, and starts one writer for each host.
 func (c *handBackTest) startWrites(t *testing.T) {
 	t.Helper()
 	c.primary, c.accepted = harness.PrimaryHost(c.awaitHealthy(t)), map[string][]int{}
@@ -189,7 +189,7 @@ func handBackCommands(t *testing.T) (dryRun, handBack, purge string) {
 	return blocks[0], blocks[1], inSrv + blocks[2]
 }
 
-// handBack follows the manual up to the purge. The second host loses the quorum for the third.
+// handBack follows the manual up to the purge. After the second host, the third has no quorum.
 func (c *handBackTest) handBack(t *testing.T, first string) {
 	t.Helper()
 	dryRun, handBack, _ := handBackCommands(t)
@@ -215,7 +215,7 @@ func (c *handBackTest) handBack(t *testing.T, first string) {
 		c.run(t, host, selected(handBack))
 	}
 	if out := c.run(t, first, selected(handBack)); !strings.Contains(out, "no changes made") {
-		t.Errorf("a repetition: %s", out)
+		t.Errorf("a repeated hand-back printed: %s", out)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	cache := &handBackTest{labCluster: s.labCluster, unit: "redis-server@cache", open: openRedisRows(6380, ownerPassword)}
 	cache.instance = "cache"
 	guide = guideBlocks(t, "start/instances.md", "Add a cluster")
-	// The release makes the instance's installer run, and hold the packages.
+	// Declaring a release makes the instance's installer run and hold the packages.
 	s.onAll(t, inSrv+strings.Replace(guide[0], "{mode: automatic}}", "{mode: automatic}, version: 7.0.15-u10, parameters: {maxmemory: 77mb}}\n"+
 		"releases: {redis/7.0.15-u10: {package: {name: redis-server, version: '"+newerRedis+"'}}}\n"+noRolloutWaits, 1)+
 		"echo redis-server >packages; chmod 644 packages agent.yaml; chmod 755 . ..")
@@ -339,7 +339,7 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	primaries := slices.Compact([]string{cache.primary, orders.primary})
 	replica := labHosts[slices.IndexFunc(labHosts, func(h string) bool { return !slices.Contains(primaries, h) })]
 
-	// A removal leaves both databases to their clusters.
+	// Removing the package leaves both databases running as cluster members.
 	out := s.run(t, replica, "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
 	if !strings.Contains(out, "ferryman@orders: this node is, or may be, still a member") {
 		t.Errorf("the removal of a member's package: %s", out)

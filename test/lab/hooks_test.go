@@ -19,20 +19,20 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The examples of docs/availability/hooks.md on hosts, in a cluster that runs already.
+// This file runs the examples of docs/availability/hooks.md on a running cluster.
 
 const virtualAddress = "10.77.0.100"
 
-// addressWatch hears from the kernel of every host that takes or gives up an address. All come by
-// one socket, so in their true order, and no overlap is too short to be seen.
+// addressWatch monitors the addresses that hosts add and remove. All kernel events arrive in order
+// on one socket, so even the shortest overlap is seen.
 type addressWatch struct {
 	mu   sync.Mutex
-	most map[string]int // by address, how many hosts have had it at once
+	most map[string]int // the most simultaneous holders of each address
 }
 
 var addressEvent = regexp.MustCompile(`^\[nsid (\d+)\](Deleted)?.* inet ([0-9.]+)/`)
 
-// watchAddresses returns once it has caught a decoy.
+// watchAddresses starts an addressWatch, and returns once it has seen a test address.
 func (s labCluster) watchAddresses(t *testing.T) *addressWatch {
 	t.Helper()
 	monitor := exec.CommandContext(t.Context(), "ip", "monitor", "address", "all-nsid")
@@ -71,15 +71,16 @@ func (w *addressWatch) maxHolders(address string) int {
 	return w.most[address]
 }
 
-// awaitDecoy puts a decoy on all hosts. Once that is seen, so is everything before it.
+// awaitDecoy adds an address on all hosts and waits for its events. All earlier events have then
+// been processed too.
 func (w *addressWatch) awaitDecoy(t *testing.T, s labCluster, decoy string) {
 	t.Helper()
-	harness.Slow.Until(t, "a decoy is seen on all hosts", func() error {
+	harness.Slow.Until(t, "a test address is seen on all hosts", func() error {
 		for _, h := range labHosts {
 			s.run(t, h, "ip address replace "+decoy+"/32 dev lo")
 		}
 		if n := w.maxHolders(decoy); n != len(labHosts) {
-			return fmt.Errorf("it was seen on %d", n)
+			return fmt.Errorf("it was seen on %d hosts", n)
 		}
 		return nil
 	})
@@ -123,7 +124,7 @@ func (s postgresCluster) addHooks(t *testing.T) {
 	s.awaitVirtualIP(t, harness.PrimaryHost(s.awaitHealthy(t)))
 }
 
-// writerFor is an application that knows one address, and waits as long as it takes.
+// writerFor returns a function that writes a row to one address, without a timeout.
 func writerFor(t *testing.T, address string) func() error {
 	_, put := harness.PostgresApplication(address, fmt.Sprintf("postgresql://postgres:%s@%s/postgres?connect_timeout=5",
 		strings.ReplaceAll(ownerPassword, " ", "%20"), address))
@@ -144,8 +145,8 @@ func (s postgresCluster) awaitVirtualIP(t *testing.T, host string) {
 	harness.Slow.Until(t, "a client writes to the address", writerFor(t, virtualAddress))
 }
 
-// TestHooksOnHosts: the address follows the primary and is never on two hosts, and behind PgBouncer
-// a switchover is a pause.
+// TestHooksOnHosts checks that the virtual IP follows the primary and is never on two hosts, and
+// that clients of PgBouncer see a switchover only as a pause.
 func TestHooksOnHosts(t *testing.T) {
 	s := newPostgresCluster(t)
 	watch := s.watchAddresses(t)
@@ -155,7 +156,7 @@ func TestHooksOnHosts(t *testing.T) {
 		{"switchovers through PgBouncer", s.switchOverBehindPgBouncer},
 		{"the address is removed", s.removeVirtualIP},
 		{"the agent is killed", s.moveVirtualIPWithoutAgent},
-		{"the primary is cut off", s.moveVirtualIPInPartition},
+		{"the primary is partitioned", s.moveVirtualIPInPartition},
 	} {
 		if !t.Run(sc.name, func(t *testing.T) { sc.run(t, rec) }) {
 			return
@@ -202,7 +203,8 @@ func (s postgresCluster) switchOverBehindPgBouncer(t *testing.T, _ *harness.Reco
 	logFigure(t, "pause", pauses)
 }
 
-// moveVirtualIPWithoutAgent keeps the primary's agent dead, so that only the guard can give up the address.
+// moveVirtualIPWithoutAgent keeps the primary's agent dead, so that only the guard can give up the
+// address.
 func (s postgresCluster) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	const dropIn = "/etc/systemd/system/ferryman.service.d/stays-dead.conf"
 	before := s.awaitHealthy(t)
@@ -215,7 +217,7 @@ func (s postgresCluster) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Re
 	s.awaitRejoin(t, host, after)
 }
 
-// moveVirtualIPInPartition cuts the primary off from the other hosts, and not from clients.
+// moveVirtualIPInPartition partitions the primary from the other hosts, but not from the clients.
 func (s postgresCluster) moveVirtualIPInPartition(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)

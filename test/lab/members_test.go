@@ -24,14 +24,13 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// membershipTest is a lab of five hosts, four of which are a cluster. Who belongs to it
-// changes, in ways that people do not plan. n1 founds it, and is stolen; n5 is the thief's,
-// or a new one.
+// membershipTest is a lab of five hosts, four of which form a cluster. n1 bootstraps the cluster
+// and is later stolen. n5 serves as the thief's host, and then as a new member.
 type membershipTest struct {
 	redisCluster
-	released   string // the agent that forms the cluster; today's if there is none
+	released   string // the agent that bootstraps the cluster; empty for this build
 	generation int
-	restarts   int // of the agents, that were published
+	restarts   int // the desired agent.restartGeneration
 }
 
 const (
@@ -39,7 +38,7 @@ const (
 	spare  = "n5"
 )
 
-// publish publishes a document for so many nodes.
+// publish publishes a desired state with this number of nodes.
 func (m *membershipTest) publish(t *testing.T, nodes int) {
 	t.Helper()
 	m.generation++
@@ -55,7 +54,7 @@ const (
 	joinAgent    = asAgent + "ferryman join --token-file /srv/token 2>&1"
 )
 
-// prepare installs what a cluster of so many nodes needs on all hosts.
+// prepare installs and configures all hosts for a cluster of this size.
 func (m *membershipTest) prepare(t *testing.T, nodes int) {
 	t.Helper()
 	m.installAPIServer(t, serverFiles)
@@ -75,7 +74,7 @@ func (m *membershipTest) prepare(t *testing.T, nodes int) {
 	m.onAll(t, "chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman; ferryman setup 2>&1")
 }
 
-// bootstrap makes the cluster, and has its founder make a certificate for n5 beforehand.
+// bootstrap creates the cluster. The bootstrap node also issues a certificate for n5 in advance.
 func (m *membershipTest) bootstrap(t *testing.T) {
 	t.Helper()
 	m.prepare(t, 4)
@@ -86,7 +85,7 @@ func (m *membershipTest) bootstrap(t *testing.T) {
 	m.onEach(t, joinAgent+" && "+startAgent, labHosts[1:4]...)
 }
 
-// configure writes what a person does on a host of this name, which may ask all others.
+// configure writes a host's configuration, which lists all five hosts under join.
 func (m *membershipTest) configure(t *testing.T, host string) {
 	t.Helper()
 	files := maps.Clone(hostFiles)
@@ -94,14 +93,14 @@ func (m *membershipTest) configure(t *testing.T, host string) {
 	m.put(t, host, files)
 }
 
-// joinToken has a host make a join token.
+// joinToken creates a join token on a host.
 func (m *membershipTest) joinToken(t *testing.T, host string) string {
 	t.Helper()
 	return m.run(t, host, "timeout 60 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // it may have no leader yet
 }
 
-// Hosts join a cluster, are thrown out, are away for longer than their certificates last, and
-// are permanently lost, while every database is written to.
+// Under writes, hosts join a cluster, are revoked, stay down until their certificates expire, and
+// are permanently lost.
 func TestMembershipChangesOnHosts(t *testing.T) {
 	m := &membershipTest{redisCluster: newRedisCluster(t), released: os.Getenv("FERRYMAN_RELEASED")}
 	if len(labHosts) != 5 {
@@ -110,56 +109,57 @@ func TestMembershipChangesOnHosts(t *testing.T) {
 	began := time.Now()
 	m.bootstrap(t)
 	m.awaitHealthy(t)
-	t.Logf("four hosts are a cluster after %s", time.Since(began).Round(100*time.Millisecond))
+	t.Logf("four hosts formed a cluster in %s", time.Since(began).Round(100*time.Millisecond))
 	rec := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	m.runWriteScenarios(t, rec, []writeScenario{
-		{"from the release to this one", m.upgradeFromRelease},
-		{"thrown out", m.revokeStolenHost},
-		{"certificates run out", m.expireCertificates},
-		{"permanent loss", m.recoverFromQuorumLoss},
+		{"upgrade from an older release", m.upgradeFromRelease},
+		{"a stolen host is revoked", m.revokeStolenHost},
+		{"certificates expire", m.expireCertificates},
+		{"permanent loss of quorum", m.recoverFromQuorumLoss},
 	})
 }
 
-// upgradeFromRelease brings agents of the release, each of which has the authority's key, to this one.
+// upgradeFromRelease upgrades agents of an older release, each of which holds the CA key, to this
+// build.
 func (m *membershipTest) upgradeFromRelease(t *testing.T, rec *harness.Recorder) {
 	before, at := m.awaitHealthy(t), time.Now()
 	hosts := harness.Names(before)
 	if m.released != "" {
 		for _, h := range hosts {
 			if _, err := os.Stat(hostPath(h, tlsDir+"/ca.key")); err != nil {
-				t.Errorf("the release left no key of the authority on %s: %v", h, err)
+				t.Errorf("the older release left no CA key on %s: %v", h, err)
 			}
 		}
 		m.onEach(t, aptInstall+"--reinstall /srv/ferryman.deb 2>&1", hosts...)
 		m.restarts++
 		m.publish(t, len(hosts))
 	}
-	harness.Fast.Until(t, "no host has the authority's key", func() error {
+	harness.Fast.Until(t, "no host has the CA key", func() error {
 		for _, h := range hosts {
 			if _, err := os.Stat(hostPath(h, tlsDir+"/ca.key")); !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("%s has it (%v)", h, err)
+				return fmt.Errorf("%s still has the key (%v)", h, err)
 			}
 		}
 		return nil
 	})
 	r := m.awaitHealthy(t)
 	if r.State.Format < model.FormatKeys || r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("it is format %d and epoch %d, before %d and %d\n%s", r.State.Format, r.State.Primary.Epoch, before.State.Format, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the state has format %d and epoch %d, and had %d and %d\n%s", r.State.Format, r.State.Primary.Epoch, before.State.Format, before.State.Primary.Epoch, harness.EventLog(r))
 	}
-	t.Logf("agents %s were carried to %s in %s; the longest time without a write was %s", harness.StatusOf(t, before, stolen).Agent.Version, harness.StatusOf(t, r, stolen).Agent.Version,
+	t.Logf("agents were upgraded from %s to %s in %s; the longest time without a write was %s", harness.StatusOf(t, before, stolen).Agent.Version, harness.StatusOf(t, r, stolen).Agent.Version,
 		time.Since(at).Round(100*time.Millisecond), m.gapSince(rec, at))
 }
 
-// revokeStolenHost has n1 stolen, and another host off when n1 is thrown out. Then whoever has n1's disk
-// tries to come back.
+// revokeStolenHost revokes n1 while another host is down. The thief then tries to rejoin with n1's
+// disk in several ways.
 func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	r := m.awaitHealthy(t)
 	stay := slices.DeleteFunc(harness.Names(r), func(n string) bool { return n == stolen })
-	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter })] // the others decide
+	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter })] // a non-voter, to keep the quorum
 	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
 	if harness.PrimaryHost(r) == stolen {
 		if out, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(out, "run `ferryman switchover` first") {
-			t.Errorf("the primary is thrown out: %v, %s", err, out)
+			t.Errorf("revoking the primary was not refused: %v, %s", err, out)
 		}
 	}
 	if !slices.Contains(stay, harness.PrimaryHost(r)) {
@@ -169,9 +169,9 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	token := m.joinToken(t, stolen)
 	m.lab(t, "kill", stolen)
 	m.lab(t, "kill", away)
-	m.awaitWith(t, harness.Fast, away+" is known to be away", func(r model.Report) error { // or it gets a vote in the place of the one that goes
+	m.awaitWith(t, harness.Fast, away+" is reported as unreachable", func(r model.Report) error { // or it would replace the revoked voter
 		if r.View.Nodes[idOf(r, away)].Reachable {
-			return errors.New("it is taken to answer")
+			return errors.New("it is still reported as reachable")
 		}
 		return nil
 	})
@@ -189,10 +189,10 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 		m.lab(t, "cut", away, other)
 		m.lab(t, "cut", stolen, other)
 	}
-	m.checkIntruderIgnored(t, rec, before, "its disk, asking first who was away", func() {
+	m.checkIntruderIgnored(t, rec, before, "the stolen host contacts the host that was down", func() {
 		m.lab(t, "start", away)
 		m.lab(t, "start", stolen)
-		harness.Fast.Until(t, away+" listens to it", func() error {
+		harness.Fast.Until(t, away+" has a connection from the stolen host", func() error {
 			out, err := m.try(away, "ss", "-Htn", "state", "established", "( sport = :7440 )")
 			if err == nil && !strings.Contains(out, addressOf(stolen)) {
 				err = errors.New(out)
@@ -203,44 +203,44 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 		m.awaitExit(t, stolen)
 	})
 	if now := raftPositionOn(t, stolen); now != had {
-		t.Errorf("it has %+v, and had %+v", now, had)
+		t.Errorf("the stolen disk has Raft position %+v, and had %+v", now, had)
 	}
 	m.awaitHealthy(t)
 
-	m.checkIntruderIgnored(t, rec, before, "its disk in another host", func() {
+	m.checkIntruderIgnored(t, rec, before, "the stolen disk in another host", func() {
 		m.run(t, spare, "sed -i '/^node:/s/n1:7440/n5:7440/; s/"+addressOf(stolen)+"/"+addressOf(spare)+"/' /etc/ferryman/agent.yaml; "+startAgent+" --no-block")
 		m.awaitExit(t, spare)
 	})
 	if now := raftPositionOn(t, spare); now != had {
-		t.Errorf("it has %+v, and had %+v", now, had)
+		t.Errorf("the stolen disk has Raft position %+v, and had %+v", now, had)
 	}
 
-	m.checkIntruderIgnored(t, rec, before, "another name, with a certificate made beforehand", func() {
+	m.checkIntruderIgnored(t, rec, before, "another name with a certificate issued in advance", func() {
 		m.clearAgentData(t, spare)
 		m.configure(t, spare)
 		m.run(t, spare, "cp -a /srv/old"+preissuedDir+" "+tlsDir+"; systemctl start --no-block ferryman")
 		m.awaitLog(t, spare, "cannot join a cluster yet")
 		m.run(t, spare, "systemctl stop ferryman")
 	})
-	m.checkIntruderIgnored(t, rec, before, "a token of before", func() {
+	m.checkIntruderIgnored(t, rec, before, "an old join token", func() {
 		m.clearAgentData(t, spare)
 		m.put(t, spare, map[string]string{"/srv/token": token})
 		if out, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(out, "already used, has expired or belongs to another cluster") {
-			t.Errorf("it joins: %v, %s", err, out)
+			t.Errorf("the old join token was not refused: %v, %s", err, out)
 		}
 	})
 }
 
-// clearAgentData moves away all that an agent had, as docs/security/membership.md has it.
+// clearAgentData moves the agent's data away, as docs/security/membership.md describes.
 func (m *membershipTest) clearAgentData(t *testing.T, host string) {
 	t.Helper()
 	m.run(t, host, "rm -rf /srv/old; mkdir -p /srv/old/var/lib/ferryman; cd /var/lib/ferryman; find . -mindepth 1 -maxdepth 1 -exec mv -t /srv/old/var/lib/ferryman {} +")
 }
 
-// awaitLog waits until the agent of a host has said something since its last start.
+// awaitLog waits until a host's agent has logged a text since its last start.
 func (m *membershipTest) awaitLog(t *testing.T, host, words string) {
 	t.Helper()
-	harness.Fast.Until(t, host+" says: "+words, func() error {
+	harness.Fast.Until(t, host+" logs: "+words, func() error {
 		out, err := m.try(host, "sh", "-c", "journalctl --no-pager --output=cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID ferryman)")
 		if err == nil && !strings.Contains(out, words) {
 			err = errors.New(out)
@@ -249,10 +249,10 @@ func (m *membershipTest) awaitLog(t *testing.T, host, words string) {
 	})
 }
 
-// raftPosition are what Raft has on a disk.
+// raftPosition is the term and the last log index that Raft has stored.
 type raftPosition struct{ term, last uint64 }
 
-// raftPositionOn reads the disk of a host whose agent does not run.
+// raftPositionOn reads the Raft position of a host whose agent is stopped.
 func raftPositionOn(t *testing.T, host string) (has raftPosition) {
 	t.Helper()
 	dir := t.TempDir()
@@ -281,7 +281,7 @@ func idOf(r model.Report, name string) model.NodeID {
 // awaitExit waits until the agent of a host has exited without a restart, and its database with it.
 func (m *membershipTest) awaitExit(t *testing.T, host string) {
 	t.Helper()
-	harness.Fast.Until(t, host+" ends", func() error {
+	harness.Fast.Until(t, host+" exits", func() error {
 		out, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
 		if strings.Count(out, "ActiveState=inactive") != 2 || !strings.Contains(out, fmt.Sprintf("ExecMainStatus=%d", model.ExitStay)) {
 			return errors.New(out)
@@ -290,9 +290,9 @@ func (m *membershipTest) awaitExit(t *testing.T, host string) {
 	})
 }
 
-// checkIntruderIgnored wants the cluster not to have noticed a stranger: no member more, no vote, no
-// other primary, no step for it; and writes go on. Terms may change where a machine is busy:
-// entriesOn shows that it was not the stranger who had a new one.
+// checkIntruderIgnored runs try, and checks that writes continue and that the cluster has no new
+// member, primary or step for the intruder. A busy machine can change the Raft term, so callers use
+// raftPositionOn to show that the intruder did not.
 func (m *membershipTest) checkIntruderIgnored(t *testing.T, rec *harness.Recorder, before model.Report, what string, try func()) {
 	t.Helper()
 	began := time.Now()
@@ -300,7 +300,7 @@ func (m *membershipTest) checkIntruderIgnored(t *testing.T, rec *harness.Recorde
 	rec.AwaitWrite(t)
 	r := m.currentReport(t)
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("%s: it is epoch %d, before %d\n%s", what, r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("%s: the epoch is %d, and was %d\n%s", what, r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	stay := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == stolen })
 	for id, member := range r.State.Members {
@@ -310,14 +310,14 @@ func (m *membershipTest) checkIntruderIgnored(t *testing.T, rec *harness.Recorde
 	}
 	for _, st := range r.State.Ledger {
 		if _, known := before.State.Members[st.Node]; st.ID > before.State.LastStep && (!known || before.State.Members[st.Node].Name == stolen) && !st.Op.ByLeader() {
-			t.Errorf("%s: step %d is %s for it", what, st.ID, st.Op)
+			t.Errorf("%s: step %d (%s) is for the intruder", what, st.ID, st.Op)
 		}
 	}
 	t.Logf("%s: refused after %s; members are %v, votes %v; the longest time without a write was %s", what, time.Since(began).Round(100*time.Millisecond),
 		harness.Names(r), maps.Clone(r.View.Raft), m.gapSince(rec, began))
 }
 
-// certificateExpiry is when the certificate of a host ends.
+// certificateExpiry returns when a host's certificate expires.
 func certificateExpiry(t *testing.T, host string) time.Time { return certificateOf(t, host).NotAfter }
 
 func certificateOf(t *testing.T, host string) *x509.Certificate {
@@ -334,8 +334,9 @@ func certificateOf(t *testing.T, host string) *x509.Certificate {
 	return c
 }
 
-// expireCertificates has certificates live for a minute at most. Two hosts renew theirs while that of
-// the third, which is off, runs out; then all are off for longer than that.
+// expireCertificates installs certificates that are valid for at most a minute. Two hosts renew
+// theirs while that of the third, which is down, expires. Then all hosts stay down until every
+// certificate has expired.
 func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder) {
 	before := m.awaitHealthy(t)
 	life := time.Duration(harness.Rounds(15, 60)) * time.Second
@@ -355,13 +356,13 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 		}
 	}
 	began := time.Now()
-	m.joinToken(t, hosts[0]) // agents look at their certificates when something is decided
+	m.joinToken(t, hosts[0]) // a Raft commit makes agents reload certificates
 	off := harness.Replicas(before)[0]
 	m.lab(t, "kill", off)
-	harness.Fast.Until(t, "it ran out on "+off+", and was renewed on the others", func() error {
+	harness.Fast.Until(t, "the certificate has expired on "+off+", and was renewed on the others", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); (h == off) != time.Now().After(ends) || h != off && !ends.After(began.Add(life)) {
-				return fmt.Errorf("that of %s ends at %s", h, ends)
+				return fmt.Errorf("the certificate of %s expires at %s", h, ends)
 			}
 		}
 		return nil
@@ -369,7 +370,7 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 	rec.AwaitWrite(t)
 	r := m.currentReport(t)
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		t.Errorf("the epoch is %d, and was %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	for _, h := range hosts {
 		if h == off {
@@ -379,7 +380,7 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 			t.Errorf("%s was refused, or lost its lease: %s", h, out)
 		}
 	}
-	t.Logf("certificates of %s were renewed; it is term %d, before %d; the longest time without a write was %s", life, r.View.Term, before.View.Term, m.gapSince(rec, began))
+	t.Logf("certificates valid for %s were renewed; the term is %d, and was %d; the longest time without a write was %s", life, r.View.Term, before.View.Term, m.gapSince(rec, began))
 	m.lab(t, "start", off)
 	m.awaitValidCertificates(t, hosts)
 
@@ -391,20 +392,20 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 	m.awaitValidCertificates(t, hosts)
 }
 
-// awaitExpiry waits until the certificates of hosts have.
+// awaitExpiry waits until the hosts' certificates have expired.
 func (m *membershipTest) awaitExpiry(t *testing.T, hosts []string) {
 	t.Helper()
-	harness.Fast.Until(t, "all certificates ran out", func() error {
+	harness.Fast.Until(t, "all certificates have expired", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); !time.Now().After(ends) {
-				return fmt.Errorf("that of %s ends at %s", h, ends)
+				return fmt.Errorf("the certificate of %s expires at %s", h, ends)
 			}
 		}
 		return nil
 	})
 }
 
-// startHosts starts hosts at the same time, all of whose certificates have run out.
+// startHosts boots hosts with expired certificates at the same time, and waits for a write.
 func (m *membershipTest) startHosts(t *testing.T, rec *harness.Recorder, hosts []string) {
 	t.Helper()
 	at := time.Now()
@@ -417,30 +418,30 @@ func (m *membershipTest) startHosts(t *testing.T, rec *harness.Recorder, hosts [
 		})
 	}
 	starts.Wait()
-	harness.Fast.Until(t, "writes go on", func() error { return rec.WroteSince(at) })
-	t.Logf("with all certificates run out, writes went on %s after the hosts were started", time.Since(at).Round(100*time.Millisecond))
+	harness.Fast.Until(t, "writes succeed again", func() error { return rec.WroteSince(at) })
+	t.Logf("with all certificates expired, writes resumed %s after the hosts were started", time.Since(at).Round(100*time.Millisecond))
 }
 
-// awaitValidCertificates waits until the cluster is whole, with certificates that are valid.
+// awaitValidCertificates waits until the cluster is healthy and the hosts' certificates are valid.
 func (m *membershipTest) awaitValidCertificates(t *testing.T, hosts []string) {
 	t.Helper()
 	m.awaitHealthy(t)
 	harness.Fast.Until(t, "all certificates are valid", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); time.Now().After(ends) {
-				return fmt.Errorf("that of %s ended at %s", h, ends)
+				return fmt.Errorf("the certificate of %s expired at %s", h, ends)
 			}
 		}
 		return nil
 	})
 }
 
-// recoverFromQuorumLoss permanently loses two of three hosts, and uses the third, as
-// docs/availability/quorum-loss.md has it. A replica is lost first, so that all that was
-// acknowledged since is on the other.
+// recoverFromQuorumLoss permanently loses two of three hosts, and recovers from the third as
+// docs/availability/quorum-loss.md describes. A replica is lost first, so that the survivor has
+// every acknowledged write.
 func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Recorder) {
 	before := m.awaitHealthy(t)
-	if slices.Contains(harness.Names(before), stolen) { // this scene was asked for alone
+	if slices.Contains(harness.Names(before), stolen) { // the earlier scenarios were not selected
 		m.ferryman(t, "n2", "leave "+stolen+" --yes")
 		m.publish(t, 3)
 		before = m.awaitHealthy(t)
@@ -453,16 +454,16 @@ func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Record
 	m.run(t, left, "systemctl stop ferryman")
 	out := m.run(t, left, asAgent+"ferryman recover </dev/null 2>&1")
 	if !strings.Contains(out, "raft log term ") || !strings.Contains(out, "nothing was changed") {
-		t.Errorf("recover says %s", out)
+		t.Errorf("recover printed: %s", out)
 	}
 	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")
-	m.awaitWith(t, harness.Fast, left+" has the writes", func(r model.Report) error {
+	m.awaitWith(t, harness.Fast, left+" is the writable primary", func(r model.Report) error {
 		if db, _ := harness.StatusOf(t, r, left).Service("db"); harness.PrimaryHost(r) != left || !db.Instance.Writable {
 			return errors.New(harness.EventLog(r))
 		}
 		return nil
 	})
-	t.Logf("%s goes on alone %s after the others were lost", left, time.Since(at).Round(100*time.Millisecond))
+	t.Logf("%s is serving alone %s after the others were lost", left, time.Since(at).Round(100*time.Millisecond))
 	for _, h := range []string{stolen, spare} {
 		m.clearAgentData(t, h)
 		m.configure(t, h)

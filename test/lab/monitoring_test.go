@@ -25,16 +25,15 @@ import (
 
 const telemetryPort = "7442"
 
-// monitoringFiles are what a person adds on a host that is to be seen by monitoring.
+// monitoringFiles enable the telemetry endpoint on a host.
 var monitoringFiles = map[string]string{
 	"/etc/ferryman/agent.d/seen.yaml": `telemetry: {listen: "ADDRESS:` + telemetryPort + `"}
 source: {token_file: /etc/ferryman/token}
 `,
-	"/etc/ferryman/token": "bearer-4711\n", // for which this api-server does not ask
+	"/etc/ferryman/token": "bearer-4711\n", // this api-server does not check it
 }
 
-// getTelemetry asks a host as monitoring does, from where clients are. An error means
-// that it does not answer.
+// getTelemetry requests a path from a host's telemetry endpoint.
 func (s labCluster) getTelemetry(host, path string) (code int, text string, err error) {
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	answer, err := client.Get("http://" + addressOf(host) + ":" + telemetryPort + path)
@@ -46,13 +45,13 @@ func (s labCluster) getTelemetry(host, path string) (code int, text string, err 
 	return answer.StatusCode, string(raw), err
 }
 
-// awaitReady waits until a host says that it does its work, and lists why.
+// awaitReady waits until all of a host's readiness checks pass.
 func (s redisCluster) awaitReady(t *testing.T, host string) {
 	t.Helper()
 	s.awaitReadyz(t, host, http.StatusOK, "[+]agent ok", "[+]member ok", "[+]caught-up ok", "[+]database ok", "readyz check passed")
 }
 
-// awaitReadyz waits until /readyz of a host has such a code and all of the lines.
+// awaitReadyz waits until a host's /readyz returns this status code and all of the lines.
 func (s redisCluster) awaitReadyz(t *testing.T, host string, want int, lines ...string) {
 	t.Helper()
 	harness.Fast.Until(t, "/readyz of "+host, func() error {
@@ -69,7 +68,7 @@ func (s redisCluster) awaitReadyz(t *testing.T, host string, want int, lines ...
 	})
 }
 
-// metrics are those of a host; promtool finds nothing wrong with them.
+// metrics returns a host's metrics, and checks them with promtool.
 func (s redisCluster) metrics(t *testing.T, host string) metrics {
 	t.Helper()
 	code, text, err := s.getTelemetry(host, "/metrics")
@@ -87,8 +86,8 @@ func (s redisCluster) metrics(t *testing.T, host string) metrics {
 // metrics are in Prometheus' text format.
 type metrics string
 
-// value is that of the one metric of a name which has all of the labels, each
-// as name="value". It is not ok where there is none.
+// value returns the value of the first series with this name and all of the labels, each given as
+// name="value". ok is false if there is none.
 func (m metrics) value(name string, labels ...string) (value float64, ok bool) {
 next:
 	for line := range strings.Lines(string(m)) {
@@ -108,7 +107,7 @@ next:
 	return 0, false
 }
 
-// want asserts that metrics say so.
+// want fails the test unless a metric has the value.
 func (m metrics) want(t *testing.T, want float64, name string, labels ...string) {
 	t.Helper()
 	if err := m.check(want, name, labels...); err != nil {
@@ -116,7 +115,7 @@ func (m metrics) want(t *testing.T, want float64, name string, labels ...string)
 	}
 }
 
-// awaitLeaderMetrics waits until Raft's leader says something of the cluster by its metrics.
+// awaitLeaderMetrics waits until the Raft leader's metrics satisfy f.
 func (s redisCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metrics) error) (seen metrics) {
 	t.Helper()
 	s.awaitWith(t, harness.Fast, "the leader's metrics: "+what, func(r model.Report) error {
@@ -130,16 +129,16 @@ func (s redisCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metri
 	return seen
 }
 
-// check is an error unless a metric has a value.
+// check returns an error unless a metric has the value.
 func (m metrics) check(want float64, name string, labels ...string) error {
 	if got, ok := m.value(name, labels...); !ok || got != want {
-		return fmt.Errorf("%s%v: got %v (there: %v), want %v", name, labels, got, ok, want)
+		return fmt.Errorf("%s%v: got %v (present: %v), want %v", name, labels, got, ok, want)
 	}
 	return nil
 }
 
-// statusFromAPIServer is what `ferryman status` shows on the api-server's host, which
-// reaches no other.
+// statusFromAPIServer runs `ferryman status` on the api-server's host, which cannot connect to the
+// agents. It also returns the age of the report.
 func (s redisCluster) statusFromAPIServer() (out string, age time.Duration, err error) {
 	out, err = s.try("api", "ferryman", "status", "--api-server", "http://api:7480")
 	if err != nil {
@@ -152,7 +151,7 @@ func (s redisCluster) statusFromAPIServer() (out string, age time.Duration, err 
 	return out, age, err
 }
 
-// rowOf is what a screen says of a host.
+// rowOf returns a host's row in the output of `ferryman status`.
 func rowOf(screen, host string) string {
 	for line := range strings.Lines(screen) {
 		if strings.HasPrefix(line, host+" ") {
@@ -162,12 +161,12 @@ func rowOf(screen, host string) string {
 	return ""
 }
 
-// awaitReportedDown asserts that all who look see a host that is gone: monitoring by the
-// leader, and a person by the api-server.
+// awaitReportedDown waits until both the leader's metrics and the api-server show a host as
+// unreachable.
 func (s redisCluster) awaitReportedDown(t *testing.T, host string) {
 	t.Helper()
-	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
-	harness.Fast.Until(t, "status on the api-server's host shows "+host+" as gone", func() error {
+	s.awaitLeaderMetrics(t, host+" is down", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
+	harness.Fast.Until(t, "status on the api-server's host shows "+host+" as unreachable", func() error {
 		out, age, err := s.statusFromAPIServer()
 		if err == nil && (!strings.Contains(rowOf(out, host), "unreachable for") || age > time.Minute) {
 			err = errors.New(out)
@@ -176,14 +175,14 @@ func (s redisCluster) awaitReportedDown(t *testing.T, host string) {
 	})
 }
 
-// enableMonitoring opens each host to monitoring, as docs/operations/monitoring.md has it,
-// one after the other. Then it says the truth of each.
+// enableMonitoring enables telemetry on each host in turn, as docs/operations/monitoring.md
+// describes, and checks the reported values.
 func (s redisCluster) enableMonitoring(t *testing.T) {
 	t.Helper()
 	began, before := time.Now(), s.awaitHealthy(t)
 	for _, h := range append(harness.Replicas(before), harness.PrimaryHost(before)) {
 		if _, _, err := s.getTelemetry(h, "/livez"); err == nil {
-			t.Errorf("%s answers monitoring before it was asked for", h)
+			t.Errorf("%s serves telemetry before it is enabled", h)
 		}
 		s.put(t, h, monitoringFiles)
 		s.run(t, h, "chgrp -R ferryman /etc/ferryman; systemctl restart ferryman")
@@ -208,21 +207,21 @@ func (s redisCluster) enableMonitoring(t *testing.T) {
 		m.want(t, float64(len(labHosts)), "ferryman_raft_voters")
 		m.want(t, float64(s.certificateNotAfter(t, h).Unix()), "ferryman_certificate_expiry_timestamp_seconds")
 		if lag, ok := m.value("ferryman_database_lag_bytes"); !ok || lag > 1<<20 {
-			t.Errorf("%s is %v bytes behind (there: %v), while it is written to", h, lag, ok)
+			t.Errorf("%s lags by %v bytes (metric present: %v)", h, lag, ok)
 		}
 	}
-	s.awaitLeaderMetrics(t, "the cluster", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "the state of the cluster", func(m metrics) error {
 		return errors.Join(m.check(generation, "ferryman_desired_generation"), m.check(0, "ferryman_desired_refused"), m.check(float64(len(labHosts)), "ferryman_nodes"),
 			m.check(1, "ferryman_failover_in_force"), m.check(float64(r.State.Primary.Epoch), "ferryman_primary_epoch"))
 	})
-	harness.Fast.Until(t, "status on the api-server's host says the same", func() error { // it is some seconds behind
+	harness.Fast.Until(t, "status on the api-server's host shows the healthy primary", func() error { // it lags by a few seconds
 		out, age, err := s.statusFromAPIServer()
 		if row := rowOf(out, primary); err == nil && (age > time.Minute || !strings.Contains(row, "primary") || !strings.Contains(row, "healthy")) {
 			err = errors.New(out)
 		}
 		return err
 	})
-	t.Logf("%d hosts are watched, and say the truth, after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
+	t.Logf("monitoring of %d hosts was enabled and checked in %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
 }
 
 func gauge(b bool) float64 {
@@ -232,7 +231,7 @@ func gauge(b bool) float64 {
 	return 0
 }
 
-// certificateNotAfter is when that of a host does.
+// certificateNotAfter returns when a host's certificate expires.
 func (s redisCluster) certificateNotAfter(t *testing.T, host string) time.Time {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.lab(t, "root", host), "/var/lib/ferryman/tls/node.crt"))
@@ -247,34 +246,33 @@ func (s redisCluster) certificateNotAfter(t *testing.T, host string) time.Time {
 	return c.NotAfter
 }
 
-// awaitFetch waits until the leader's metrics say that a document was fetched, or
-// that there was none, since an instant.
+// awaitFetch waits until the leader's metrics show a successful poll of the api-server after since.
 func (s redisCluster) awaitFetch(t *testing.T, since time.Time) {
 	t.Helper()
-	s.awaitLeaderMetrics(t, "the api-server answered", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "a poll of the api-server succeeded", func(m metrics) error {
 		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
 		if at := time.UnixMilli(int64(got * 1000)); !ok || at.Before(since) {
-			return fmt.Errorf("it did at %s, want that since %s", at, since)
+			return fmt.Errorf("the last successful poll was at %s, want one after %s", at, since)
 		}
 		return nil
 	})
 }
 
-// awaitFetchFailure asserts that the leader tries in vain since an instant, and that no
-// host minds.
+// awaitFetchFailure checks that the leader has failed to poll the api-server since the given time,
+// and that all hosts are still ready.
 func (s redisCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 	t.Helper()
-	harness.Fast.Until(t, "the screen says that the api-server is away", func() error {
+	harness.Fast.Until(t, "status reports that the api-server is unreachable", func() error {
 		out, err := s.try(labHosts[0], "ferryman", "status")
 		if err == nil && !strings.Contains(out, "the desired state cannot be fetched") {
 			err = errors.New(out)
 		}
 		return err
 	})
-	s.awaitLeaderMetrics(t, "the api-server did not answer", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "no poll of the api-server succeeded", func(m metrics) error {
 		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
 		if at := time.UnixMilli(int64(got * 1000)); !ok || at.After(since) {
-			return fmt.Errorf("it did at %s, and was away since %s", at, since)
+			return fmt.Errorf("the last successful poll was at %s, but the api-server has been down since %s", at, since)
 		}
 		return nil
 	})
@@ -283,8 +281,8 @@ func (s redisCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 	}
 }
 
-// checkDebugBundles makes bundles for whoever helps: as root and as the agent's user, with
-// an agent and without. None has a secret, and each what there is.
+// checkDebugBundles creates debug bundles as root and as the agent's user, with and without a
+// running agent. Each must contain all available files and no secret.
 func (s redisCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
 	host := harness.Replicas(s.awaitHealthy(t))[0]
 	secrets := s.plantSecrets(t, host)
@@ -311,8 +309,8 @@ func (s redisCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
 	s.awaitHealthy(t)
 }
 
-// plantSecrets puts secrets where they should not be: into what the agent's unit logs,
-// and its environment. It returns what no bundle may have.
+// plantSecrets puts secrets into the journal and the environment of the agent's unit, and returns
+// them.
 func (s redisCluster) plantSecrets(t *testing.T, host string) map[string]string {
 	t.Helper()
 	token := s.ferryman(t, host, "certs token 2>/dev/null")
@@ -327,15 +325,14 @@ ExecStartPre=+/bin/cat /etc/ferryman/password /etc/ferryman/token /var/lib/ferry
 	logged := s.run(t, host, "journalctl --no-pager -u ferryman")
 	for what, secret := range secrets {
 		if secret == "" || what != "environment" && !strings.Contains(logged, secret) {
-			t.Errorf("the %s is not where a bundle would have it", what)
+			t.Errorf("the %s was not planted in the journal", what)
 		}
 	}
 	return secrets
 }
 
-// checkBundle makes one on a host as a user, and asserts that it has all of the files
-// with their words, says what is missing, and none of the secrets. How long that
-// took comes back.
+// checkBundle creates a debug bundle as a user, and returns how long that took. The bundle must
+// have the expected files and contents, list the missing files, and contain no secret.
 func (s redisCluster) checkBundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
 	t.Helper()
 	began := time.Now()
@@ -357,14 +354,14 @@ func (s redisCluster) checkBundle(t *testing.T, host, user string, secrets map[s
 	for name, text := range found {
 		for what, secret := range secrets {
 			if strings.Contains(text, secret) {
-				t.Errorf("%s of the bundle of %s has the %s", name, user, what)
+				t.Errorf("%s in the bundle of %s contains the %s", name, user, what)
 			}
 		}
 	}
 	return took
 }
 
-// readBundle are the files of a bundle.
+// readBundle returns the files of a debug bundle, by name.
 func readBundle(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := os.Open(path)
@@ -393,23 +390,23 @@ func readBundle(t *testing.T, path string) map[string]string {
 	}
 }
 
-// Three hosts are looked at while they are not well, each for its own reason.
+// Metrics, readiness checks and the status report several different faults correctly.
 func TestMonitoringReportsFaults(t *testing.T) {
 	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	s.enableMonitoring(t)
 	s.runWriteScenarios(t, rec, []writeScenario{
-		{"a database that does not run", s.monitorStoppedDatabase},
-		{"a document that is refused, and one that is carried back", s.monitorRollback},
-		{"no member", s.monitorNonMember},
-		{"an agent that hangs", s.monitorHungAgent},
-		{"all are cut off from the api-server", s.monitorAPIServerPartition},
+		{"a stopped database", s.monitorStoppedDatabase},
+		{"a refused desired state and a rollback", s.monitorRollback},
+		{"a host that is not a member", s.monitorNonMember},
+		{"a hung agent", s.monitorHungAgent},
+		{"all hosts are partitioned from the api-server", s.monitorAPIServerPartition},
 	})
 }
 
-// monitorStoppedDatabase stops a database while a person has the cluster frozen, so that it
-// is not started again.
+// monitorStoppedDatabase stops a database while the cluster is frozen, so that the agent does not
+// restart it.
 func (s redisCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
@@ -432,7 +429,7 @@ func (s redisCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) 
 	s.awaitHealthy(t)
 }
 
-// monitorRollback publishes what cannot be accepted, then what Redis does not take.
+// monitorRollback publishes a desired state that is refused, and then one that Redis rejects.
 func (s redisCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 	r := s.awaitHealthy(t)
 	old := float64(r.State.Accepted.Document.Generation)
@@ -443,12 +440,12 @@ func (s redisCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 		s.run(t, "api", "mv /etc/ferryman/desired.yaml.new /etc/ferryman/desired.yaml")
 	}
 	publish(7, 1, "")
-	s.awaitLeaderMetrics(t, "a document is refused", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "a desired state is refused", func(m metrics) error {
 		return errors.Join(m.check(7, "ferryman_desired_generation"), m.check(1, "ferryman_desired_refused"), m.check(old, "ferryman_accepted_generation"))
 	})
 	// This passes the preflight: a starting server lowers the limit, but a running one refuses it.
 	publish(8, len(labHosts), `maxclients: "2000000"`)
-	s.awaitLeaderMetrics(t, "a rollout was carried back", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "a rollout was rolled back", func(m metrics) error {
 		return errors.Join(m.check(0, "ferryman_desired_refused"), m.check(8, "ferryman_desired_generation"), m.check(8, "ferryman_accepted_generation"),
 			m.check(8, "ferryman_rollout_generation"), m.check(0, "ferryman_rollout_open"), m.check(1, "ferryman_rollout_status", `part="database"`, `status="reverted"`),
 			m.check(0, "ferryman_rollout_status", `part="database"`, `status="complete"`), m.check(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`))
@@ -461,11 +458,11 @@ func (s redisCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 		}
 	}
 	if len(failed) != 1 {
-		t.Errorf("it failed on %v, want one host", failed)
+		t.Errorf("the step failed on %v, want one host", failed)
 	}
 	for _, h := range labHosts {
 		var m metrics
-		harness.Fast.Until(t, h+" has heard of it", func() error { // a follower hears that an entry is committed a moment later
+		harness.Fast.Until(t, h+" counts the rollback", func() error { // followers apply an entry slightly later
 			m = s.metrics(t, h)
 			return m.check(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`)
 		})
@@ -475,14 +472,14 @@ func (s redisCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 		}
 	}
 	publish(9, len(labHosts), "")
-	s.awaitLeaderMetrics(t, "the next is complete", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "the next rollout is complete", func(m metrics) error {
 		return errors.Join(m.check(9, "ferryman_accepted_generation"), m.check(1, "ferryman_rollout_status", `part="database"`, `status="complete"`))
 	})
 	s.awaitHealthy(t)
 }
 
-// monitorNonMember checks a host that has a certificate of the cluster, but no Raft log. The host is
-// partitioned, because it would otherwise join as a new node after a few seconds.
+// monitorNonMember checks a host that has a certificate of the cluster, but no Raft log. The host
+// is partitioned, because it would otherwise join as a new node after a few seconds.
 func (s redisCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
@@ -498,12 +495,12 @@ func (s redisCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
 	s.lab(t, "heal")
 	s.awaitReady(t, host)
 	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {
-		t.Errorf("it is epoch %d after %d, of %v\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.Names(after), harness.EventLog(after))
+		t.Errorf("the epoch is %d, and was %d; the members are %v\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.Names(after), harness.EventLog(after))
 	}
 }
 
-// monitorHungAgent stops an agent in the middle, as one that hangs. Its host still has all
-// that an expert asks for, but for what the agent itself would say.
+// monitorHungAgent suspends an agent. A debug bundle must still contain everything that does not
+// come from the agent.
 func (s redisCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 	host := harness.Replicas(s.awaitHealthy(t))[0]
 	s.run(t, host, "kill -STOP $(systemctl show -P MainPID ferryman)")
@@ -511,7 +508,7 @@ func (s redisCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 		"config.yaml": "unit: redis-server.service", "ferryman.log": "the agent is running", "database.log": "Redis is starting", "units.txt": "ActiveState=active", "journal.json": `"format"`,
 	})
 	if took > 15*time.Second {
-		t.Errorf("the bundle took %s, want less than 15 s: the watchdog ends the agent after 30", took)
+		t.Errorf("the bundle took %s, want less than 15 s: the watchdog kills the agent after 30 s", took)
 	}
 	s.awaitReportedDown(t, host)
 	s.run(t, host, "kill -CONT $(systemctl show -P MainPID ferryman)")
@@ -519,12 +516,12 @@ func (s redisCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 	s.awaitHealthy(t)
 }
 
-// monitorAPIServerPartition cuts all hosts off from the api-server, and loses one of them then:
-// who looks there sees what was, and how old that is, until the cut heals.
+// monitorAPIServerPartition partitions all hosts from the api-server, and then kills one. The
+// api-server must show the last report and its age until the partition heals.
 func (s redisCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
-	harness.Fast.Until(t, "the report is of now", func() error {
+	harness.Fast.Until(t, "the api-server's report is current", func() error {
 		out, _, err := s.statusFromAPIServer()
 		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {
 			err = errors.New(row)
@@ -534,18 +531,18 @@ func (s redisCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorde
 	s.lab(t, append([]string{"cut", "api"}, labHosts...)...)
 	cut := time.Now()
 	s.lab(t, "kill", host)
-	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
-	harness.Fast.Until(t, "the report is as old as the cut", func() error {
+	s.awaitLeaderMetrics(t, host+" is down", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
+	harness.Fast.Until(t, "the report is as old as the partition", func() error {
 		since := time.Since(cut)
 		out, age, err := s.statusFromAPIServer()
 		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {
-			t.Fatalf("the cut let through what came after it: %s", row)
+			t.Fatalf("a report passed through the partition: %s", row)
 		}
 		if err == nil && age < 5*time.Second {
-			err = fmt.Errorf("it is said to be of %s ago", age)
+			err = fmt.Errorf("its reported age is %s", age)
 		}
 		if err == nil && age < since-time.Second {
-			t.Errorf("the report is said to be of %s ago, and nothing came through for %s", age, since)
+			t.Errorf("the report's age is given as %s, but the partition began %s ago", age, since)
 		}
 		return err
 	})

@@ -143,7 +143,7 @@ func (s *ndbCluster) slowDownStart(t *testing.T) {
 				return nil
 			}
 		}
-		return errors.New("none is")
+		return errors.New("none so far")
 	})
 	pid, began := placedInstance(r, slow).PID, time.Now()
 	s.await(t, "the slow data node has started", func(r model.Report) error {

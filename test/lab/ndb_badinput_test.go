@@ -34,7 +34,7 @@ func TestNDBBadInput(t *testing.T) {
 			s.editDesired(t, "DataMemory: 40M", parameter)
 			s.await(t, "the cause is reported", func(r model.Report) error {
 				if text := fmt.Sprint(r.Decision.Waits, harness.EventLog(r)); !strings.Contains(text, reason) {
-					return errors.New("it is not")
+					return errors.New("not yet")
 				}
 				return nil
 			})
@@ -66,7 +66,7 @@ func (s *ndbCluster) awaitClosedPath(t *testing.T, from, to string) {
 	began, report := time.Now(), regexp.MustCompile(from+` cannot connect to data node \d at `+to+":11860")
 	s.await(t, "the closed path is reported", func(model.Report) error {
 		if out := s.ferryman(t, "n1", "status || true"); !report.MatchString(strings.Join(strings.Fields(out), " ")) {
-			return errors.New("it is not")
+			return errors.New("not yet")
 		}
 		return nil
 	})

@@ -27,7 +27,7 @@ const (
 )
 
 // smallDataNode replaces the parameters of the guide. It saves memory, and keeps the watchdog from
-// ending a data node on a loaded machine.
+// killing a data node on a loaded machine.
 const smallDataNode = "DataMemory: 40M, SharedGlobalMemory: 20M, DiskPageBufferMemory: 4M, RedoBuffer: 4M, " +
 	"NoOfFragmentLogFiles: 4, FragmentLogFileSize: 4M, LongMessageBuffer: 4M, TransactionMemory: 8M, " +
 	"BackupLogBufferSize: 2M, MaxNoOfConcurrentOperations: 8192, MaxNoOfAttributes: 2000, " +
@@ -187,8 +187,8 @@ func (s *ndbCluster) awaitArbitrator(t *testing.T) {
 	})
 }
 
-// editDesired edits the desired state on all hosts, also on those that are down, and returns its new
-// generation. The edits are pairs of a regular expression and its replacement.
+// editDesired edits the desired state on all hosts, also on those that are down, and returns its
+// new generation. The edits are pairs of a regular expression and its replacement.
 func (s *ndbCluster) editDesired(t *testing.T, edits ...string) uint64 {
 	t.Helper()
 	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)

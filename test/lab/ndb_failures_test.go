@@ -76,8 +76,8 @@ func (s *ndbCluster) crashes(t *testing.T) {
 	s.load.verify(t)
 }
 
-// powerLoss kills the hosts and starts them in the given order. The worst has the management nodes
-// last.
+// powerLoss kills the hosts and starts them in the given order. The hardest order has the
+// management nodes last.
 func (s *ndbCluster) powerLoss(t *testing.T, version string, hosts ...string) {
 	lostAt := time.Now()
 	for _, h := range hosts {

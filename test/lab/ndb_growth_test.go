@@ -24,7 +24,7 @@ func (s *ndbCluster) addNodeGroup(t *testing.T) {
 	began := time.Now()
 	s.prepare(t, nil, []string{"n5", "n6"})
 	generation := s.editDesired(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
-	s.await(t, "the desired state has room for the new hosts", func(r model.Report) error {
+	s.await(t, "the desired state allows the new hosts", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation < generation {
 			return errors.New("it has not been accepted")
 		}
@@ -39,7 +39,7 @@ func (s *ndbCluster) addNodeGroup(t *testing.T) {
 				return nil
 			}
 		}
-		return errors.New("it has not")
+		return errors.New("not yet")
 	})
 	s.killUnit(t, host, "ferryman")
 	s.settle(t, s.version)

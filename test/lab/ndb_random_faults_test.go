@@ -22,7 +22,8 @@ const ndbDeadAfter = 45 * time.Second
 // sqlNodeNames identify the two SQL nodes, whichever hosts run them.
 var sqlNodeNames = []string{"first", "second"}
 
-// ndbRandomTest is an ndbSite whose hosts are replaced. A replaced host becomes the next spare.
+// ndbRandomTest is an ndbCluster whose hosts can be replaced. A replaced host becomes the next
+// spare.
 type ndbRandomTest struct {
 	*ndbCluster
 	spareSQL, spareData string
@@ -38,7 +39,7 @@ func (s *ndbRandomTest) sqlHost(node string) string {
 
 func (s *ndbRandomTest) hosts() []string { return slices.Concat(s.dataHosts[:], s.sqlHosts[:]) }
 
-// hostFaults also checks that those which are tasks restart no node.
+// hostFaults returns the shared host faults. Those of kind Task must not restart any NDB node.
 func (s *ndbRandomTest) hostFaults() []random.Action {
 	actions := hostFaults{
 		labCluster: s.labCluster, user: "mysql", units: "'ferryman-ndb@*'", dataDir: "/var/lib/ndb", roleHosts: s.hosts,

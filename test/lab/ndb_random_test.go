@@ -54,7 +54,7 @@ func TestNDBRandom(t *testing.T) {
 		Actions:  actions,
 		Defaults: random.Options{Seed: 1, Duration: time.Hour},
 		Command:  `scripts/lab/test "NDB random with replacements on hosts"`,
-		Diagnose: func(*testing.T, time.Time) {}, // the site logs the cluster's state
+		Diagnose: func(*testing.T, time.Time) {}, // newNDBCluster's cleanup logs the state
 	}.Run(t)
 	t.Run("restore", s.restoreAllRows)
 }
@@ -170,7 +170,7 @@ func (s *ndbCluster) changePassword(t *testing.T, target random.Target) {
 	}
 }
 
-// ndbRandom presents the SQL nodes to package random.
+// ndbRandom implements random.Cluster for the SQL nodes.
 type ndbRandom struct{ s *ndbRandomTest }
 
 func (ndbRandom) Nodes() []string { return sqlNodeNames }

@@ -107,7 +107,7 @@ func (s *ndbCluster) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
 						return nil
 					}
 				}
-				return errors.New("none is")
+				return errors.New("none so far")
 			})
 			t.Logf("%s fault %d during the update of %s node %d on %s",
 				time.Now().Format(time.TimeOnly), i+1, role, updating.ID, updating.Host)

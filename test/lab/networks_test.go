@@ -13,9 +13,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Three hosts lose packets, are far away, and are cut off in one direction only,
-// while a client that nobody cuts off writes to every instance. At most one takes
-// writes, and nothing that was acknowledged is lost.
+// Hosts suffer packet loss, latency and one-way partitions, while a client that reaches all of them
+// writes to each. There must be no split brain and no loss of acknowledged writes.
 func TestLossyNetworksAndOneWayPartitions(t *testing.T) {
 	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
@@ -24,12 +23,12 @@ func TestLossyNetworksAndOneWayPartitions(t *testing.T) {
 	s.runWriteScenarios(t, rec, []writeScenario{
 		{"a replica's host is slow", s.degradeReplicaNetwork},
 		{"the primary's host is slow", s.degradePrimaryNetwork},
-		{"the primary's host cannot hear", func(t *testing.T, rec *harness.Recorder) { s.partitionOneWay(t, rec, false) }},
+		{"the primary's host cannot receive", func(t *testing.T, rec *harness.Recorder) { s.partitionOneWay(t, rec, false) }},
 		{"the primary's host cannot send", func(t *testing.T, rec *harness.Recorder) { s.partitionOneWay(t, rec, true) }},
 	})
 }
 
-// How bad a network is, each way, and for how long.
+// The latency and packet loss in each direction, and the duration of each fault.
 const (
 	badDelay = 50 * time.Millisecond
 	badLoss  = "5%"
@@ -37,16 +36,16 @@ const (
 	cutFor   = 10 * time.Second
 )
 
-// degradeNetwork has a host on a bad network for a while, and returns the last report of
-// that while.
+// degradeNetwork adds latency and packet loss to a host for badFor, and returns the last report of
+// that period.
 func (s redisCluster) degradeNetwork(t *testing.T, host string) (seen model.Report) {
 	t.Helper()
 	s.lab(t, "slow", host, badDelay.String(), badLoss)
 	until := time.Now().Add(badFor)
 	if took := s.connectTime(t, host); took < 2*badDelay {
-		t.Errorf("a connection to %s takes %s, want at least the way there and back, %s", host, took, 2*badDelay)
+		t.Errorf("a connection to %s takes %s, want at least the round-trip delay of %s", host, took, 2*badDelay)
 	}
-	harness.Fast.Until(t, "the network was bad for long enough", func() error {
+	harness.Fast.Until(t, "the network fault has lasted long enough", func() error {
 		if r, err := s.report(t.Context()); err == nil {
 			seen = r
 		}
@@ -59,8 +58,7 @@ func (s redisCluster) degradeNetwork(t *testing.T, host string) (seen model.Repo
 	return seen
 }
 
-// connectTime is how long it takes to connect to a host's agent; attempts that get lost
-// do not count.
+// connectTime returns how long one successful connection to a host's agent takes.
 func (s redisCluster) connectTime(t *testing.T, host string) (took time.Duration) {
 	t.Helper()
 	harness.Fast.Until(t, "a connection to "+host, func() error {
@@ -75,7 +73,7 @@ func (s redisCluster) connectTime(t *testing.T, host string) (took time.Duration
 	return took
 }
 
-// degradeReplicaNetwork is no reason to replace anybody.
+// degradeReplicaNetwork checks that a replica's bad network causes no failover.
 func (s redisCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
@@ -84,13 +82,13 @@ func (s redisCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder)
 	rec.AwaitWrite(t)
 	after := s.awaitHealthy(t)
 	if after.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("%s is slow, a replica's host, and it is epoch %d after %d\n%s", host, after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
+		t.Errorf("the slow replica %s caused a failover: the epoch is %d, and was %d\n%s", host, after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
 	}
 	rec.CheckEpochs(t)
 	t.Logf("the longest time without a write was %s", s.gapSince(rec, at))
 }
 
-// degradePrimaryNetwork may cost the primary its place, once.
+// degradePrimaryNetwork checks that the primary's bad network causes at most one failover.
 func (s redisCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
@@ -99,15 +97,15 @@ func (s redisCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder)
 	healed := time.Now()
 	after := s.awaitHealthy(t)
 	if got, was := after.State.Primary.Epoch, before.State.Primary.Epoch; got > was+1 {
-		t.Errorf("while %s was slow, its primary's place changed %d times\n%s", host, got-was, harness.EventLog(after))
+		t.Errorf("while %s was slow, the primary changed %d times\n%s", host, got-was, harness.EventLog(after))
 	}
 	rec.CheckEpochs(t)
-	t.Logf("%s of epoch %d after %s of epoch %d; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), after.State.Primary.Epoch, host,
+	t.Logf("%s of epoch %d after %s of epoch %d; healthy %s after the network healed; the longest time without a write was %s", harness.PrimaryHost(after), after.State.Primary.Epoch, host,
 		before.State.Primary.Epoch, time.Since(healed).Round(100*time.Millisecond), s.gapSince(rec, at))
 }
 
-// partitionOneWay has the other hosts and the api-server lose all that the primary's host
-// sends them, or the primary's host all that they send.
+// partitionOneWay drops the packets from the primary to the other hosts and the api-server if sent
+// is true, and otherwise those in the opposite direction.
 func (s redisCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent bool) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
@@ -121,18 +119,18 @@ func (s redisCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent 
 	}
 	after := s.awaitNewPrimary(t, rec, before)
 	taken := time.Since(at)
-	harness.Fast.Until(t, "the cut lasts", func() error {
+	harness.Fast.Until(t, "the partition has lasted long enough", func() error {
 		if time.Since(at) < cutFor {
 			return errors.New("not long enough")
 		}
 		return nil
 	})
 	if n := s.lab(t, "heal"); n == "0" {
-		t.Error("the cut met no packet")
+		t.Error("the partition dropped no packet")
 	}
 	healed := time.Now()
 	s.awaitRejoin(t, host, after)
 	rec.CheckEpochs(t)
-	t.Logf("%s took over from %s, after %s; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), host,
+	t.Logf("%s took over from %s after %s; healthy %s after the partition healed; the longest time without a write was %s", harness.PrimaryHost(after), host,
 		taken.Round(100*time.Millisecond), time.Since(healed).Round(100*time.Millisecond), s.gapSince(rec, at))
 }

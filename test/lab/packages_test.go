@@ -22,33 +22,32 @@ import (
 const (
 	olderRedis  = "5:7.0.15-1~deb12u7"
 	newerRedis  = "5:7.0.15-1~deb12u10"
-	brokenRedis = "5:7.0.15-1~deb12u8" // this, and the next two, are made by morePackages
+	brokenRedis = "5:7.0.15-1~deb12u8" // morePackages builds this and the next two
 	otherRedis  = "5:7.0.15-1~deb12u9"
 	oldRedis    = "5:6.0.16-1~deb12u1"
 	absentRedis = "5:7.0.15-1~deb12u99"
 )
 
-// buildOf is what a version of redis-server goes by in a desired state.
+// buildOf returns the name of a redis-server version in the desired state.
 func buildOf(version string) string {
 	return strings.NewReplacer("5:", "", "-1~deb12", "-").Replace(version)
 }
 
-// packageTest is a lab whose hosts have the package of Ferryman and that of Redis,
-// and take no desired state that is not signed.
+// packageTest is a cluster with Debian's Redis package that accepts only signed desired states.
 type packageTest struct {
 	releaseTest
-	version     string // that was published last
+	version     string // the version that was published last
 	repairUnits func(*testing.T)
 }
 
-// setUp does on each host what docs/upgrades/packages.md has a person do.
+// setUp prepares each host as docs/upgrades/packages.md describes.
 func (p *packageTest) setUp(t *testing.T) {
 	t.Helper()
 	files := p.setUpSigning(t, func() { p.publish(t, olderRedis) })
 	p.installRedisCluster(t, installStopped("redis-server="+olderRedis+" redis-tools="+olderRedis), files)
 }
 
-// publish signs a document that wants a version.
+// publish signs and publishes a desired state with this version.
 func (p *packageTest) publish(t *testing.T, version string) {
 	t.Helper()
 	p.version = version
@@ -59,8 +58,8 @@ func (p *packageTest) publish(t *testing.T, version string) {
 	p.signAndPublish(t, buildOf(version), releases.String())
 }
 
-// checkInstalled asserts of each host what it has installed, that it is held, and that
-// systemd started the database as often as the agent did.
+// checkInstalled checks that each host has this package version installed and held, and that only
+// the agent started the database.
 func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[string]int) {
 	t.Helper()
 	r := p.currentReport(t)
@@ -81,8 +80,8 @@ func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[st
 	}
 }
 
-// Three hosts with Debian's Redis are carried from one version of its package to
-// another, by root's own unit on each, and are not where that cannot go well.
+// The root installer unit upgrades Debian's Redis package on three hosts. Upgrades that cannot
+// succeed are refused or rolled back.
 func TestRedisUpgradesFromPackages(t *testing.T) {
 	s := newRedisCluster(t)
 	database := databaseUnit{cluster: s.labCluster, unit: "redis-server", installedCommand: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}
@@ -90,34 +89,34 @@ func TestRedisUpgradesFromPackages(t *testing.T) {
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)
-	t.Logf("%d hosts with packages and signed documents are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
+	t.Logf("%d hosts with packages and signed desired states formed a cluster in %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
 	rec := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	p.runWriteScenarios(t, rec, []writeScenario{
-		{"an api-server that is not to be trusted", p.refuseUntrustedDocuments},
-		{"a version that nobody offers", p.waitForMissingVersion},
-		{"an agent and a package of other bytes", p.refuseWrongChecksums},
-		{"a disk without room, and an older release", p.downgrade},
+		{"a compromised api-server", p.refuseUntrustedDocuments},
+		{"a version that no repository offers", p.waitForMissingVersion},
+		{"an agent and a package with wrong checksums", p.refuseWrongChecksums},
+		{"a full disk and an incompatible downgrade", p.downgrade},
 		{"a version that does not start", p.rollBackBrokenPackage},
-		{"package managers that are broken", p.waitForBrokenPackageManagers},
-		{"a package manager that is locked, and an upgrade", p.upgrade},
-		{"units that are not there", p.waitForMissingUnits},
-		{"a restart of a host in the rollout that follows", p.rebootDuringRollout},
-		{"what root does not take from an agent", p.refuseUntrustedRequests},
-		{"a loss of power while apt installs the older version", p.losePowerDuringInstall},
+		{"broken package managers", p.waitForBrokenPackageManagers},
+		{"an upgrade while a package manager is locked", p.upgrade},
+		{"missing units", p.waitForMissingUnits},
+		{"a reboot during the next rollout", p.rebootDuringRollout},
+		{"the installer refuses untrusted requests", p.refuseUntrustedRequests},
+		{"power loss while apt downgrades", p.losePowerDuringInstall},
 	})
 }
 
-// rollBackBrokenPackage is a package that can be installed, with a server that cannot run.
+// rollBackBrokenPackage rolls out a package that installs, but whose server cannot run.
 func (p *packageTest) rollBackBrokenPackage(t *testing.T, rec *harness.Recorder) {
 	healthy := p.awaitHealthy(t)
 	counted, last := p.database.startCounts(t), healthy.State.LastStep
 	at := time.Now()
 	p.publish(t, brokenRedis)
 	r := p.awaitRollout(t, model.PartReverted)
-	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
+	t.Logf("rolled back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
 	r = p.awaitHealthy(t)
 	if _, ok := r.State.Quarantined[packageOf(brokenRedis).Digest()]; !ok {
-		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
+		t.Errorf("the release is not quarantined; got %v", r.State.Quarantined)
 	}
 	for h, n := range agentStarts(r, last) {
 		counted[h] += n
@@ -130,10 +129,9 @@ func packageOf(version string) model.Release {
 	return model.Release{Package: &model.Package{Name: "redis-server", Version: version}}
 }
 
-// offerPackages gives every host a source of three more versions: brokenRedis has
-// a server that cannot run, the bytes of otherRedis are not those of the index,
-// oldRedis would be of an older release. Hosts fetch its lists when they are asked
-// for what they lack.
+// offerPackages adds a package repository with three more versions to every host: brokenRedis
+// cannot run, otherRedis does not match its checksum in the index, and oldRedis is an older major
+// version. Hosts refresh their package lists when a version is missing.
 func (p *packageTest) offerPackages(t *testing.T) {
 	t.Helper()
 	p.run(t, "n1", morePackages)
@@ -166,26 +164,24 @@ const morePackages = `mkdir /srv/more && cd /srv/more
 		older=$v
 	done >Packages`
 
-// upgrade begins while one host's package manager is at work, and goes on once
-// that has ended.
-// publishLocked wants a version while the package manager of a host is locked.
-// That is told, and no host touched until the lock is gone.
+// publishLocked publishes a version while a host's package manager is locked. The cluster must
+// report the lock, and change no host until the lock is released.
 func (p *packageTest) publishLocked(t *testing.T, host, version string) {
 	t.Helper()
 	before, at := p.database.installState(t), time.Now()
 	p.run(t, host, `systemd-run --quiet --unit=holder perl -e 'use Fcntl; open F, ">>", "/var/lib/dpkg/lock-frontend"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; sleep 600'`)
 	p.publish(t, version)
-	p.awaitPublished(t, "the lock is told", func(r model.Report) error {
+	p.awaitPublished(t, "the lock is reported", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if strings.Contains(w.Reason, "the package manager is locked: perl") && harness.NameOf(r, w.Node) == host {
 				return nil
 			}
 		}
-		return errors.New("no wait speaks of it")
+		return errors.New("no wait mentions the lock")
 	})
-	t.Logf("the locked package manager of %s is told after %s", host, time.Since(at).Round(100*time.Millisecond))
+	t.Logf("the locked package manager of %s was reported after %s", host, time.Since(at).Round(100*time.Millisecond))
 	if after := p.database.installState(t); !maps.Equal(before, after) {
-		t.Errorf("something was touched: before %v, after %v", before, after)
+		t.Errorf("a host was changed: before %v, after %v", before, after)
 	}
 	p.run(t, host, "systemctl stop holder")
 }
@@ -196,7 +192,7 @@ func (p *packageTest) upgrade(t *testing.T, rec *harness.Recorder) {
 	p.publishLocked(t, "n2", newerRedis)
 	at := time.Now()
 	r := p.awaitRollout(t, model.PartComplete)
-	t.Logf("%s → %s on three hosts took %s from the lock's end; the longest time without a write was %s", olderRedis, newerRedis, time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
+	t.Logf("%s → %s on three hosts took %s after the lock was released; the longest time without a write was %s", olderRedis, newerRedis, time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
 	for _, st := range r.State.Ledger {
 		if st.ID > last && st.Op == model.OpSwitch && !st.Open() {
 			t.Logf("the switch of %s took %s", harness.NameOf(r, st.Node), st.Outcome.Ended.Sub(st.Outcome.Began).Round(10*time.Millisecond))
@@ -209,11 +205,11 @@ func (p *packageTest) upgrade(t *testing.T, rec *harness.Recorder) {
 	p.checkInstalled(t, newerRedis, counted)
 }
 
-// losePowerDuringInstall is a wish for the older version, in which a host loses its power just
-// when its packages are half installed. The same step ends it afterwards.
+// losePowerDuringInstall downgrades, and cuts a host's power while its packages are half installed.
+// The same step must complete after the reboot.
 func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder) {
 	counted, last := p.database.startCounts(t), p.awaitHealthy(t).State.LastStep
-	p.publishLocked(t, "n3", olderRedis) // which is kept on all of them
+	p.publishLocked(t, "n3", olderRedis) // every host has kept this package
 	at := time.Now()
 	var host string
 	p.awaitPublished(t, "apt installs on a host", func(r model.Report) error {
@@ -225,7 +221,7 @@ func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder
 		}
 		return errors.New("no switch is open")
 	})
-	// Half of it: unpacked, and not configured. Or else just afterwards.
+	// Wait until the package is unpacked but not configured, or has just been configured.
 	p.run(t, host, `for i in $(seq 300); do
 			[ -z "$(dpkg --audit)" ] && [ "$(dpkg-query -W -f '${Version}' redis-server)" != `+olderRedis+` ] || exit 0
 		done`)
@@ -233,17 +229,17 @@ func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder
 	p.lab(t, "start", host)
 	audit := p.run(t, host, "dpkg --audit | head -3")
 	p.awaitRollout(t, model.PartComplete)
-	t.Logf("%s → %s took %s, with a loss of power on %s in its middle (dpkg --audit: %q); the longest time without a write was %s", newerRedis, olderRedis,
+	t.Logf("%s → %s took %s, including a power loss on %s (dpkg --audit: %q); the longest time without a write was %s", newerRedis, olderRedis,
 		time.Since(at).Round(100*time.Millisecond), host, audit, p.gapSince(rec, at))
 	for h, n := range agentStarts(p.awaitHealthy(t), last) {
 		counted[h] += n
 	}
-	counted[host] = p.database.startCounts(t)[host] // its journal is that of one boot
+	counted[host] = p.database.startCounts(t)[host] // its journal covers only the current boot
 	p.checkInstalled(t, olderRedis, counted)
 }
 
-// refuseUntrustedRequests is what whoever has taken over an agent could try: as its user, with
-// all that it may.
+// refuseUntrustedRequests checks that the agent's user, if compromised, cannot misuse the root
+// installer.
 func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder) {
 	before := p.database.installState(t)
 	for _, line := range []string{
@@ -257,7 +253,7 @@ func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder)
 			t.Errorf("an agent's user may run %s: %s", line, out)
 		}
 	}
-	// A document that nobody signed, and a link to what is none of the agent's.
+	// The installer must refuse an unsigned request, a symlink, a FIFO and an oversized file.
 	id := p.run(t, "n3", "ls /var/lib/ferryman-install/results | sed -n 's/^switch-\\(.*\\).json/\\1/p' | head -1")
 	for want, make := range map[string]string{
 		"the desired state is not signed": `printf '{"nodes": 1}' >`,
@@ -271,10 +267,10 @@ func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder)
 			t.Logf("%s: %s", want, out)
 		}
 		if got := p.run(t, "n3", "cat /var/lib/ferryman-install/results/switch-"+id+".json"); !strings.Contains(got, want) {
-			t.Errorf("root's answer to %s: got %s, want %q", make, got, want)
+			t.Errorf("the installer's result for %s: got %s, want %q", make, got, want)
 		}
 	}
 	if after := p.database.installState(t); !maps.Equal(before, after) {
-		t.Errorf("something was touched: before %v, after %v", before, after)
+		t.Errorf("a host was changed: before %v, after %v", before, after)
 	}
 }

@@ -18,11 +18,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// A cluster of Patroni's, with etcd, moves over to Ferryman and back by the commands of
+// This file migrates a Patroni cluster to Ferryman and back with the commands of
 // docs/postgresql/from-patroni.md, while a client writes to every node.
 
-// patroniFiles are those of a host under Patroni, with its data where Debian has them. HOME is
-// where its programs are.
+// patroniFiles configure a Patroni host with Debian's data directory. HOME stands for the directory
+// in which Patroni is installed.
 var patroniFiles = map[string]string{
 	"/etc/patroni/patroni.yml": `scope: orders
 name: NAME
@@ -59,7 +59,7 @@ ExecStart=HOME/bin/etcd --name NAME --data-dir /var/lib/etcd --listen-peer-urls 
 [Install]
 WantedBy=multi-user.target
 `,
-	// As Debian has it, with another name of the configuration.
+	// Debian's unit, with another path for the configuration file.
 	"/etc/systemd/system/patroni.service": `[Service]
 User=postgres
 Group=postgres
@@ -73,12 +73,12 @@ WantedBy=multi-user.target
 `,
 }
 
-// bootstrapPatroni makes the hosts a cluster of Patroni's.
+// bootstrapPatroni creates a Patroni cluster on the hosts.
 func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 	t.Helper()
 	home := os.Getenv(harness.PatroniEnv)
 	if home == "" {
-		t.Fatalf("%s names no Patroni: scripts/patroni-newer brings Debian's newest", harness.PatroniEnv)
+		t.Fatalf("%s must name a directory built by scripts/patroni-newer", harness.PatroniEnv)
 	}
 	files := map[string]string{}
 	for path, text := range patroniFiles {
@@ -98,11 +98,11 @@ func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 			rm -r /var/lib/postgresql/15/main
 			ln -s `+home+`/bin/patronictl /usr/local/bin/
 			chown -R postgres /etc/patroni /etc/postgresql/15/main; chmod 600 /etc/patroni/patroni.yml
-			systemctl daemon-reload; systemctl enable --now --no-block etcd`) // it is ready once most are there
+			systemctl daemon-reload; systemctl enable --now --no-block etcd`) // etcd is ready only with a quorum
 	}
-	for _, h := range labHosts { // the first one makes the database
+	for _, h := range labHosts { // the first host runs initdb
 		s.run(t, h, "systemctl enable --now patroni")
-		harness.Fast.Until(t, "the database of "+h+" answers", func() error {
+		harness.Fast.Until(t, "the database of "+h+" responds", func() error {
 			if out := s.sql(h, "select 1"); out != "1" {
 				return errors.New(out)
 			}
@@ -112,10 +112,10 @@ func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 	s.awaitTwoReplicas(t, labHosts[0])
 }
 
-// awaitTwoReplicas waits until two replicas follow the database of a host.
+// awaitTwoReplicas waits until two replicas stream from a host.
 func (s postgresCluster) awaitTwoReplicas(t *testing.T, host string) {
 	t.Helper()
-	harness.Fast.Until(t, "two replicas follow "+host, func() error {
+	harness.Fast.Until(t, "two replicas stream from "+host, func() error {
 		if out := s.sql(host, "select count(*) from pg_stat_replication where state = 'streaming'"); out != "2" {
 			return errors.New(out)
 		}
@@ -123,15 +123,16 @@ func (s postgresCluster) awaitTwoReplicas(t *testing.T, host string) {
 	})
 }
 
-// configuration are what a move must not change: slots of others, who is let in, and parameters.
+// configuration returns what a migration must preserve: foreign replication slots, pg_hba.conf
+// rules and parameters.
 func (s postgresCluster) configuration(host string) string {
 	return s.sql(host, `select 'slot', slot_name, plugin, slot_type, wal_status from pg_replication_slots where slot_name !~ '^(ferryman_|n[1-9]$)' order by 2;
 		select 'rule', type, database, user_name, address, netmask, auth_method from pg_hba_file_rules order by line_number;
 		select 'parameter', name, setting from pg_settings where name ~ '^(max_|work_mem|wal_level|wal_log_hints|shared_|archive|ssl|log_|port|data_|lc_|timezone|track)' order by name`)
 }
 
-// checkConfigurationKept wants all that belonged to the database before. Ferryman adds a rule for its agents, and
-// bounds what slots keep, which is no parameter of Patroni's.
+// checkConfigurationKept checks that a host still has every line of before. Ferryman may add a rule
+// for its agents and set max_slot_wal_keep_size, which Patroni does not manage.
 func (s postgresCluster) checkConfigurationKept(t *testing.T, host, before string) {
 	t.Helper()
 	now := s.configuration(host)
@@ -142,14 +143,14 @@ func (s postgresCluster) checkConfigurationKept(t *testing.T, host, before strin
 	}
 }
 
-// TestMigrationFromPatroniAndBack: nothing that was acknowledged is lost on the way there and back, and
-// nothing that belongs to the cluster.
+// TestMigrationFromPatroniAndBack checks that neither direction loses acknowledged writes or
+// configuration.
 func TestMigrationFromPatroniAndBack(t *testing.T) {
 	s := newPostgresCluster(t)
 	s.bootstrapPatroni(t)
 	first := labHosts[0]
 	s.sql(first, "create table ferryman_demo (k text primary key, v text)")
-	harness.Fast.Until(t, "Patroni has made the slots of others", func() error {
+	harness.Fast.Until(t, "Patroni has created the permanent slots", func() error {
 		if out := s.sql(first, "select count(*) from pg_replication_slots where slot_name in ('barman', 'changes')"); out != "2" {
 			return errors.New(out)
 		}
@@ -177,8 +178,8 @@ func TestMigrationFromPatroniAndBack(t *testing.T) {
 	s.verifyWrites(t, rec, first)
 }
 
-// runMigration types sections of the page. Above each block it says where: on every node, on n1, or on the
-// others.
+// runMigration runs sections of the guide. The first line of each block names its hosts: every
+// node, n1, or the others.
 func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 	t.Helper()
 	for _, section := range sections {
@@ -189,7 +190,7 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 				s.awaitManagedReplicas(t)
 			}
 			if strings.Contains(where, "patronictl list") {
-				harness.Fast.Until(t, "Patroni has all three", func() error {
+				harness.Fast.Until(t, "Patroni lists all three nodes", func() error {
 					out, _ := s.try(labHosts[0], "patronictl", "-c", "/etc/patroni/patroni.yml", "list")
 					if !strings.Contains(out, "Leader") || strings.Count(out, "streaming") != 2 {
 						return errors.New(out)
@@ -206,7 +207,7 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 			case strings.HasPrefix(where, "# n2"):
 				hosts = labHosts[1:]
 			case !strings.HasPrefix(where, "# every node"):
-				t.Fatalf("%s does not say where it is typed:\n%s", section, block)
+				t.Fatalf("a block in %s does not name its hosts:\n%s", section, block)
 			}
 			for _, h := range hosts {
 				script := block
@@ -219,10 +220,10 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 	}
 }
 
-// awaitManagedReplicas waits until both replicas have said that they follow the primary.
+// awaitManagedReplicas waits until both replicas run under their systemd units and are streaming.
 func (s postgresCluster) awaitManagedReplicas(t *testing.T) {
 	t.Helper()
-	s.awaitWith(t, harness.Fast, "both replicas stream, by their units", func(r model.Report) error {
+	s.awaitWith(t, harness.Fast, "both replicas stream under their units", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if id == r.State.Primary.Node {
 				continue
@@ -235,8 +236,8 @@ func (s postgresCluster) awaitManagedReplicas(t *testing.T) {
 	})
 }
 
-// verifyWrites ends the client and reads back what was acknowledged. At no time did two instances take
-// writes: then they would take turns.
+// verifyWrites stops the recorder and checks for data loss. It also detects split brain, in which
+// the accepting instance would alternate many times.
 func (s postgresCluster) verifyWrites(t *testing.T, rec *harness.Recorder, primary string) {
 	t.Helper()
 	rec.Stop()

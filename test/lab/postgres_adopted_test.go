@@ -9,8 +9,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestPostgreSQLIsAdoptedOnHosts: a primary that serves, as its owner set it up, becomes that of a
-// cluster, and nothing of it changes.
+// TestPostgreSQLIsAdoptedOnHosts adopts a running primary, which must keep its process and
+// configuration.
 func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	s := newPostgresCluster(t)
 	first := labHosts[0]
@@ -39,7 +39,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	}
 	before := state()
 	s.bootstrap(t, page[1], create[1], page[2]+create[2])
-	s.await(t, "the database is found, and left alone", harness.WaitsWith("foreign-data"))
+	s.await(t, "the existing database is detected", harness.WaitsWith("foreign-data"))
 	early := harness.StartRecorder(t, s.report, "early", harness.Acknowledged, openPostgres) // before there is any epoch
 	for line := range strings.Lines(page[3]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
@@ -50,12 +50,12 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	s.verifyWrites(t, early, first)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
 	if now := state(); now != before || harness.PrimaryHost(r) != first {
-		t.Errorf("adopted, the primary is %s, and its database is\n%s\nbefore\n%s", harness.PrimaryHost(r), now, before)
+		t.Errorf("after the adoption the primary is %s, and its database is\n%s\nand was\n%s", harness.PrimaryHost(r), now, before)
 	}
 	rec.AwaitWrite(t)
 	for _, h := range harness.Replicas(r) {
 		if got := s.sql(h, "select n from kept"); got != "1" {
-			t.Errorf("%s has %q of what was there before; want 1", h, got)
+			t.Errorf("%s has %q in the existing table; want 1", h, got)
 		}
 	}
 	s.switchOverAndBack(t, rec)

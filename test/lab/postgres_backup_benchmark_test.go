@@ -14,8 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestBackupAndRestoreBenchmark times a full backup to S3 and a restore, beside pgBackRest with the same
-// configuration in a script. FERRYMAN_BENCH_SCALE is pgbench's scale; 68 gives 1 GB.
+// TestBackupAndRestoreBenchmark times a full backup to S3 and a restore, beside pgBackRest with the
+// same configuration in a script. FERRYMAN_BENCH_SCALE is pgbench's scale; 68 gives 1 GB.
 func TestBackupAndRestoreBenchmark(t *testing.T) {
 	scale := cmp.Or(os.Getenv("FERRYMAN_BENCH_SCALE"), "1")
 	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })

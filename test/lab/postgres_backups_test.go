@@ -181,8 +181,8 @@ func TestPostgreSQLBackupFaultsOnHosts(t *testing.T) {
 	}...)
 }
 
-// killAgentAt kills the agent of each replica as soon as a process on its host matches the pattern.
-// The result fails the test unless that has happened.
+// killAgentAt kills a replica's agent as soon as a process on its host matches the pattern. The
+// returned function fails the test unless that has happened.
 func (s backupTest) killAgentAt(t *testing.T, pattern string) (check func()) {
 	replicas := harness.Replicas(s.awaitHealthy(t))
 	s.run(t, replicas[0], "rm -f /shared/killed")

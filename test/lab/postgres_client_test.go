@@ -12,9 +12,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The client that writes to every PostgreSQL of a lab.
+// This file has the recorder's clients for PostgreSQL.
 
-// postgresReader are servers whose addresses have names that only the lab's hosts know.
+// postgresReader reads from servers whose host names resolve only inside the lab.
 type postgresReader struct{ sandbox.Engine }
 
 func (postgresReader) Read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
@@ -30,7 +30,8 @@ func openPostgres(addr string) harness.Putter {
 	return harness.OpenPostgres(resolve(addr), ownerPassword)
 }
 
-// asyncPutter writes to a PostgreSQL whose commits wait for no standby.
+// asyncPutter writes to a PostgreSQL server with asynchronous replication, so it reports commits
+// only as accepted.
 type asyncPutter struct{ harness.Putter }
 
 func openAsync(addr string) harness.Putter { return asyncPutter{openPostgres(addr)} }

@@ -18,16 +18,16 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of
-// docs/postgresql/manual-setup.md as they are written there.
+// This file creates a cluster of Debian's PostgreSQL with the unmodified commands of
+// docs/postgresql/manual-setup.md.
 
-// setupGuide are what a section of docs/postgresql/manual-setup.md has one type, block by block.
+// setupGuide returns the shell code blocks of a section of docs/postgresql/manual-setup.md.
 func setupGuide(t *testing.T, section string) []string {
 	t.Helper()
 	return guideBlocks(t, "postgresql/manual-setup.md", section)
 }
 
-// guideBlocks are those of a page.
+// guideBlocks returns the shell code blocks of a section of a page in docs.
 func guideBlocks(t *testing.T, page, section string) (blocks []string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", page))
@@ -49,7 +49,7 @@ func guideBlocks(t *testing.T, page, section string) (blocks []string) {
 	}
 }
 
-// ownerPassword is the one that the page has.
+// ownerPassword is the password that the guide uses.
 const ownerPassword = "a password of yours"
 
 // postgresCluster is a lab whose hosts have Debian's PostgreSQL.
@@ -60,28 +60,29 @@ func newPostgresCluster(t *testing.T) postgresCluster {
 	return postgresCluster{newLabCluster(t)}
 }
 
-// copyPackage is the name that the page has for the package, where the hosts have it.
+// copyPackage copies the Ferryman package to a host, under the name that the guide uses.
 func (s postgresCluster) copyPackage(t *testing.T, host string) {
 	t.Helper()
 	s.copy(t, host, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
 }
 
-// inSrv is where a person types what the page has.
+// inSrv changes to the directory in which a guide's commands run.
 const inSrv = "cd /srv; export DEBIAN_FRONTEND=noninteractive\n"
 
-// runInSrv runs a block of the page on a host.
+// runInSrv runs a block of a guide on a host.
 func (s postgresCluster) runInSrv(t *testing.T, host, block string) string {
 	t.Helper()
 	return s.run(t, host, inSrv+block)
 }
 
-// token is one that a member gives out, once it has elected a leader.
+// token returns a join token, waiting for a Raft leader if necessary.
 func (s postgresCluster) token(t *testing.T) string {
 	t.Helper()
 	return s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'")
 }
 
-// bootstrap follows the page: every host, all at once, then the first, then the others.
+// bootstrap runs every on all hosts at once, first on the first host, and others on each remaining
+// host.
 func (s postgresCluster) bootstrap(t *testing.T, every, first, others string) {
 	t.Helper()
 	out, failed := make([]string, len(labHosts)), make([]error, len(labHosts))
@@ -103,15 +104,15 @@ func (s postgresCluster) bootstrap(t *testing.T, every, first, others string) {
 	}
 }
 
-// setDatabase has the next generation of the page's document accepted, with more of the database in it,
-// and returns when the cluster has arrived there.
+// setDatabase publishes a desired state with additional keys under database, and waits until the
+// cluster is healthy.
 func (s postgresCluster) setDatabase(t *testing.T, database string) model.Report {
 	t.Helper()
 	next := s.currentReport(t).State.Accepted.Document.Generation + 1
 	for _, h := range labHosts {
 		s.put(t, h, map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: %d\n"+
 			"rollout: {canary: 0, minHealthy: 1s}\ndatabase: {engine: postgresql, failover: {mode: automatic}%s}\n", next, len(labHosts), database)})
-		s.run(t, h, "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml") // in place, it might wait
+		s.run(t, h, "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml") // a rename is noticed at once
 	}
 	harness.Slow.Until(t, fmt.Sprintf("generation %d is accepted", next), func() error {
 		if got := s.currentReport(t).State.Accepted.Document.Generation; got != next {
@@ -122,10 +123,10 @@ func (s postgresCluster) setDatabase(t *testing.T, database string) model.Report
 	return s.awaitHealthy(t)
 }
 
-// synchronous has every acknowledged write on two hosts.
+// synchronous makes commits wait for one standby.
 const synchronous = ", durability: required"
 
-// sql asks the database of a host as its owner, from within.
+// sql runs a query on a host as postgres, and returns its output or error message.
 func (s postgresCluster) sql(host, query string) string {
 	out, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
 	return strings.TrimSpace(out)
@@ -148,11 +149,11 @@ func (s postgresCluster) checkReadOnly(t *testing.T, host, when string) {
 	})
 }
 
-// awaitConfirmedFailover is that of any site. After three failovers within minutes the next one takes a person's
-// word.
+// awaitConfirmedFailover is like awaitNewPrimary, but confirms the failover if the cluster has
+// reached its limit of three.
 func (s postgresCluster) awaitConfirmedFailover(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
-	harness.Slow.Until(t, "a failover, or the question whether there is to be one", func() error {
+	harness.Slow.Until(t, "a failover happens or asks for confirmation", func() error {
 		r, err := s.report(t.Context())
 		if err != nil || r.State.Primary.Epoch != before.State.Primary.Epoch {
 			return err
@@ -169,10 +170,10 @@ func (s postgresCluster) awaitConfirmedFailover(t *testing.T, rec *harness.Recor
 	return s.labCluster.awaitNewPrimary(t, rec, before)
 }
 
-// pgHome has pgData, and what the engine keeps beside that.
+// pgHome contains pgData and the engine's own files.
 const pgHome = "/var/lib/postgresql/15"
 
-// mustSQL runs statements, each in a transaction of its own, and returns what the last one says.
+// mustSQL runs each statement in its own transaction, and returns the last line of output.
 func (s postgresCluster) mustSQL(t *testing.T, host string, statements ...string) string {
 	t.Helper()
 	psql := []string{"exec", host, "timeout", fmt.Sprint(sandbox.Timeout.Seconds()),
@@ -184,25 +185,25 @@ func (s postgresCluster) mustSQL(t *testing.T, host string, statements ...string
 	return out[strings.LastIndexByte(out, '\n')+1:]
 }
 
-// awaitSQL waits until the database of a host says yes to a query.
+// awaitSQL waits until a query returns true on a host.
 func (s postgresCluster) awaitSQL(t *testing.T, host, query string) {
 	t.Helper()
 	harness.Slow.Until(t, host+": "+query, func() error {
 		if out := s.sql(host, query); out != "t" {
-			return fmt.Errorf("it says %q", out)
+			return fmt.Errorf("the query returned %q", out)
 		}
 		return nil
 	})
 }
 
-// inBackground runs a program on a host as the owner of the database, in a unit of that name.
+// inBackground runs a program on a host as postgres, in a transient unit with the given name.
 func (s postgresCluster) inBackground(t *testing.T, host, name, program string) (stop func()) {
 	t.Helper()
 	return s.runUndoable(t, host, "systemd-run -q --collect --uid=postgres --unit="+name+" "+program,
-		"systemctl stop "+name+" || true") // it may have ended
+		"systemctl stop "+name+" || true") // it may have exited
 }
 
-// suspendBackend stops the process of a host's server that pg_stat_activity shows under a condition.
+// suspendBackend sends SIGSTOP to the one process in pg_stat_activity that matches a condition.
 func (s postgresCluster) suspendBackend(t *testing.T, host, condition string) (pid string, resume func()) {
 	t.Helper()
 	s.awaitSQL(t, host, "select count(*) = 1 from pg_stat_activity where "+condition)
@@ -212,7 +213,7 @@ func (s postgresCluster) suspendBackend(t *testing.T, host, condition string) (p
 
 const walReceiver = "backend_type = 'walreceiver'"
 
-// keepDatabaseDown stops the database of a host so that its agent, which goes on to vote, cannot start it.
+// keepDatabaseDown stops a host's database and keeps it from starting. The agent remains a voter.
 func (s postgresCluster) keepDatabaseDown(t *testing.T, host string) (release func()) {
 	t.Helper()
 	const auto = pgData + "/postgresql.auto.conf"
@@ -220,7 +221,7 @@ func (s postgresCluster) keepDatabaseDown(t *testing.T, host string) (release fu
 		"sed -i /nope/d "+auto+"; systemctl start "+instance)
 }
 
-// switchSegments are statements that use up so many segments of WAL, with next to no work.
+// switchSegments returns statements that cheaply use up n WAL segments.
 func switchSegments(n int) []string {
 	return slices.Repeat([]string{"select pg_logical_emit_message(false, '', ''), pg_switch_wal()"}, n)
 }

@@ -12,10 +12,10 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: disks that are full, or hang.
+// Scenarios of TestPostgreSQLOnHosts: full and hung disks.
 
-// primaryOnVolume moves a directory of a standby to a volume of its own, where it stays, and makes
-// that one the primary. Each host has room for one volume.
+// primaryOnVolume runs move to put a directory of the host on a separate volume, and then makes the
+// host the primary. Each host can have one volume.
 func (s postgresCluster) primaryOnVolume(t *testing.T, rec *harness.Recorder, host, move string) model.Report {
 	t.Helper()
 	if r := s.awaitHealthy(t); harness.PrimaryHost(r) == host {
@@ -31,8 +31,8 @@ func (s postgresCluster) primaryOnVolume(t *testing.T, rec *harness.Recorder, ho
 	return s.awaitHealthy(t)
 }
 
-// fillWALDisk has the primary write until there is no room for WAL. A standby takes its place, the
-// status says why, and it comes back once there is room.
+// fillWALDisk fills the primary's WAL disk. The cluster must fail over and report the cause, and
+// the node must rejoin once space is freed.
 func (s postgresCluster) fillWALDisk(t *testing.T, rec *harness.Recorder) {
 	host := labHosts[0]
 	before := s.primaryOnVolume(t, rec, host,
@@ -40,28 +40,28 @@ func (s postgresCluster) fillWALDisk(t *testing.T, rec *harness.Recorder) {
 	at := time.Now()
 	makeRoom := s.runUndoable(t, host,
 		"fallocate -l $(($(df --output=avail -k /volume | tail -1) - 24576))K /volume/ballast", "rm /volume/ballast")
-	harness.Fast.Until(t, "the server has no room for a segment", func() error {
+	harness.Fast.Until(t, "the server runs out of space for WAL", func() error {
 		if out := s.sql(host, switchSegments(1)[0]); strings.Contains(out, "|") {
-			return errors.New("it is at " + out)
+			return errors.New("the query still returns " + out)
 		}
 		return nil
 	})
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.awaitOutput(t, host, "status", "disk is full")
 	makeRoom()
 	s.awaitRejoin(t, host, after)
 }
 
-// freezeDisk has every write to the primary's disk hang. Its server still answers queries, and no
-// signal ends those of its processes that wait for the disk.
+// freezeDisk makes every write to the primary's disk hang. The server still answers queries, and
+// its blocked processes cannot be killed.
 func (s postgresCluster) freezeDisk(t *testing.T, rec *harness.Recorder) {
 	host := labHosts[1]
 	before := s.primaryOnVolume(t, rec, host, "mv "+pgHome+" /volume; mkdir "+pgHome+"; mount --bind /volume/15 "+pgHome)
 	at := time.Now()
 	s.lab(t, "freeze", host)
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.lab(t, "heal")
 	s.awaitRejoin(t, host, after)
 }

@@ -12,10 +12,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: what each choice of database.durability promises.
+// Scenarios of TestPostgreSQLOnHosts: the guarantees of each value of database.durability.
 
-// partitionAsyncPrimary cuts off a primary whose commits wait for nobody. What it takes until its
-// lease ends is lost: that is told, and its WAL is kept.
+// partitionAsyncPrimary partitions a primary with asynchronous replication. The writes that it
+// accepts until its lease expires are lost. An event must report the loss, and their WAL must be
+// preserved.
 func (s postgresCluster) partitionAsyncPrimary(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -23,24 +24,24 @@ func (s postgresCluster) partitionAsyncPrimary(t *testing.T, rec *harness.Record
 	after := s.awaitHealthy(t)
 	lost := harness.MissingWrites(rec.Written(), harness.Accepted, rec.ReadBack(t, postgresReader{}, after))
 	if len(lost) == 0 {
-		t.Fatal("the primary took no write while it was cut off")
+		t.Fatal("the primary accepted no write while it was partitioned")
 	}
 	if events := eventsBetween(before, after); !strings.Contains(events, "MISSING") {
 		t.Errorf("%d writes are lost, and no event says so", len(lost))
 	}
 	aside := instanceOn(after, host).SetAside
 	if len(aside) == 0 {
-		t.Fatalf("%d writes are lost, and nothing is set aside on %s", len(lost), host)
+		t.Fatalf("%d writes are lost, and no data was preserved on %s", len(lost), host)
 	}
 	s.awaitOutput(t, host, "events", "preserved in "+aside[len(aside)-1].Path)
 	for _, w := range []harness.Attempt{lost[0], lost[len(lost)-1]} {
 		s.run(t, host, "grep -rqF '"+w.Key+"' "+aside[len(aside)-1].Path)
 	}
-	t.Logf("%d writes of %s are lost", len(lost), lost[len(lost)-1].Answered.Sub(lost[0].Answered))
+	t.Logf("%d writes, accepted over %s, are lost", len(lost), lost[len(lost)-1].Answered.Sub(lost[0].Answered))
 }
 
-// loseStandbysWhenRequired loses one standby, the other, and the primary. The one that comes back first
-// lacks acknowledged writes, and is not promoted.
+// loseStandbysWhenRequired loses one standby, then the other, then the primary. The standby that
+// returns first lacks acknowledged writes, and must not be promoted.
 func (s postgresCluster) loseStandbysWhenRequired(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, stale, complete := harness.PrimaryHost(before), harness.Replicas(before)[0], harness.Replicas(before)[1]
@@ -55,19 +56,20 @@ func (s postgresCluster) loseStandbysWhenRequired(t *testing.T, rec *harness.Rec
 		t.Error("a write was acknowledged that no standby had")
 	}
 	staleReturns()
-	s.await(t, "the cluster has chosen, or cannot", harness.Holds(func(r model.Report) bool {
+	s.await(t, "the failover promotes a node or waits for a candidate", harness.Holds(func(r model.Report) bool {
 		return harness.PrimaryHost(r) != host || harness.WaitsWith("failover-candidate")(r) == nil && instanceOn(r, stale).Running
 	}))
 	completeReturns()
 	after := s.awaitConfirmedFailover(t, rec, before)
 	if harness.PrimaryHost(after) == stale {
-		t.Errorf("%s became the primary, which lacked what was acknowledged", stale)
+		t.Errorf("%s was promoted although it lacked acknowledged writes", stale)
 	}
 	s.lab(t, "start", host)
 	s.awaitRejoin(t, host, after)
 }
 
-// loseStandbysWhenPreferred loses all standbys. Writes go on, and wait for one again once it streams.
+// loseStandbysWhenPreferred loses all standbys. Writes must continue, and become synchronous again
+// once a standby streams.
 func (s postgresCluster) loseStandbysWhenPreferred(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, at := harness.PrimaryHost(before), time.Now()

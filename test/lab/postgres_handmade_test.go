@@ -10,8 +10,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// customLayout makes Debian's cluster anew as somebody with ideas of their own did: another port,
-// other directories, and nobody gets in over the network without TLS.
+// customLayout recreates Debian's cluster with another port, other directories, and mandatory TLS.
 const customLayout = `pg_dropcluster --stop 15 main
 	install -d -o postgres -g postgres /srv/pg /run/pgx
 	pg_createcluster 15 main --port 5544 --datadir /srv/pg/main --socketdir /run/pgx -- --no-sync >/dev/null
@@ -21,8 +20,9 @@ const customLayout = `pg_dropcluster --stop 15 main
 	echo '*:*:*:*:` + ownerPassword + `' | install -o postgres -m 600 /dev/stdin /srv/pg/passwords
 `
 
-// TestCustomPostgreSQLClusterIsAdopted: a primary and its standbys keep their processes, slots,
-// rules and parameters, get synchronous replication, and switch over.
+// TestCustomPostgreSQLClusterIsAdopted adopts a primary and its standbys, which must keep their
+// processes, slots, rules and parameters. It then enables synchronous replication and switches
+// over.
 func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
 	s := newPostgresCluster(t)
 	first := labHosts[0]
@@ -67,7 +67,7 @@ func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
 	page, create := setupGuide(t, "From a running cluster"), setupGuide(t, "New cluster")
 	theirs := strings.NewReplacer(":5432", ":5544", "data_dir: /var/lib/postgresql/15", "data_dir: /srv/pg", "grep -q ferryman", "true")
 	s.bootstrap(t, theirs.Replace(page[1]), create[1], create[2])
-	s.awaitWith(t, harness.Fast, "the databases are found, and left alone", harness.WaitsWith("foreign-data"))
+	s.awaitWith(t, harness.Fast, "the existing databases are detected", harness.WaitsWith("foreign-data"))
 	out := s.ferryman(t, first, "adopt "+first+" --dry-run")
 	t.Log(out)
 	for _, want := range []string{"barman", "repmgr_slot_n2", "/srv/pg/main", "/run/pgx", "pg_stat_statements"} {

@@ -14,13 +14,13 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// postgresScenario begins and ends with a whole cluster, and has a client of its own: each can be run
+// postgresScenario begins and ends with a healthy cluster and has its own recorder, so it can run
 // alone.
 type postgresScenario struct {
 	name     string
 	run      func(*testing.T, *harness.Recorder)
-	database string // what the document says of it; empty is onTwo
-	writers  int    // for each host; zero is one
+	database string // keys under database in the desired state; empty means synchronous
+	writers  int    // per host; zero means one
 	long     bool   // only with FERRYMAN_LONG
 }
 
@@ -28,13 +28,13 @@ const asynchronous = ", durability: local"
 
 func (s postgresCluster) scenarios() []postgresScenario {
 	return []postgresScenario{
-		{name: "switchovers in a row", run: s.repeatSwitchover, writers: 8},
-		{name: "a switchover is called off", run: s.abortSwitchover},
-		// Early, as after three failovers the cluster chooses nobody by itself.
-		{name: "a backend does not end", run: s.switchOverWithStuckBackend, long: true},
+		{name: "repeated switchovers", run: s.repeatSwitchover, writers: 8},
+		{name: "a switchover is aborted", run: s.abortSwitchover},
+		// This comes early, because automatic failover stops after three failovers.
+		{name: "a backend does not exit", run: s.switchOverWithStuckBackend, long: true},
 		{name: "durability is required", run: s.loseStandbysWhenRequired, long: true},
-		{name: "the primary's host is cut off", run: s.partitionFromPeers},
-		{name: "the postmaster is stopped", run: s.suspendPostmaster},
+		{name: "the primary's host is partitioned", run: s.partitionFromPeers},
+		{name: "the postmaster is suspended", run: s.suspendPostmaster},
 		{name: "the postmaster is killed", run: s.killPostmasters},
 		{name: "the primary is restarted", run: s.restartPrimary},
 		{name: "a backend crashes", run: s.crashBackend},
@@ -45,28 +45,28 @@ func (s postgresCluster) scenarios() []postgresScenario {
 		{name: "the agent hangs", run: s.suspendAgent, long: true},
 		{name: "hosts are rebooted", run: s.rebootHosts, long: true},
 		{name: "a slow recovery", run: s.slowDownRecovery, long: true},
-		{name: "the package is installed again", run: s.reinstallPackage, long: true},
+		{name: "the package is reinstalled", run: s.reinstallPackage, long: true},
 		{name: "a primary that cannot start again", run: s.killUnstartablePrimary, long: true},
-		{name: "all hosts lose their power", run: s.loseAllHosts, long: true},
+		{name: "all hosts lose power", run: s.loseAllHosts, long: true},
 		{name: "all hosts boot with a typo in the agent's configuration", run: s.bootWithTypo, long: true},
 		{name: "durability is preferred", run: s.loseStandbysWhenPreferred, database: ", durability: preferred", long: true},
 		{name: "durability is local", run: s.partitionAsyncPrimary, database: asynchronous},
 		{name: "a rewind fails", run: s.failRewind, long: true},
-		{name: "queries hold up the standbys", run: s.losePrimaryWithBlockedReplay, database: withLongQueries, long: true},
-		{name: "a standby is away for long", run: s.outlastWALRetention, database: withLittleWAL, long: true},
-		{name: "receivers that never confirm", run: s.switchOverWithStuckReceiver, database: withStreams, long: true},
+		{name: "queries block replay on the standbys", run: s.losePrimaryWithBlockedReplay, database: withLongQueries, long: true},
+		{name: "a standby is down for longer than WAL is retained", run: s.outlastWALRetention, database: withLittleWAL, long: true},
+		{name: "WAL receivers that never confirm", run: s.switchOverWithStuckReceiver, database: withStreams, long: true},
 		{name: "a stuck standby", run: s.switchOverWithStuckStandby, database: withStreams, long: true},
-		{name: "the archive hangs", run: s.switchOverWithBlockedArchive, database: withArchive, long: true},
-		{name: "called off while the archive hangs", run: s.abortSwitchoverWithBlockedArchive, database: withArchive, long: true},
-		{name: "room for more clients, and for fewer", run: s.changeMaxConnections, long: true},
+		{name: "archiving hangs", run: s.switchOverWithBlockedArchive, database: withArchive, long: true},
+		{name: "a switchover is aborted while archiving hangs", run: s.abortSwitchoverWithBlockedArchive, database: withArchive, long: true},
+		{name: "max_connections is raised and lowered", run: s.changeMaxConnections, long: true},
 		// These come last: a volume is not mounted again after a boot.
-		{name: "the disk of the WAL is full", run: s.fillWALDisk, long: true},
+		{name: "the WAL disk is full", run: s.fillWALDisk, long: true},
 		{name: "the disk is frozen", run: s.freezeDisk, long: true},
 	}
 }
 
-// TestPostgreSQLOnHosts: three hosts with Debian's package become a cluster, which keeps what it
-// acknowledged whatever happens to its hosts, its processes and its packages.
+// TestPostgreSQLOnHosts checks that a cluster of Debian's PostgreSQL loses no acknowledged write
+// through faults of hosts, processes and packages.
 func TestPostgreSQLOnHosts(t *testing.T) {
 	s := newPostgresCluster(t)
 	began := time.Now()
@@ -87,12 +87,12 @@ func TestPostgreSQLOnHosts(t *testing.T) {
 			continue
 		}
 		if !t.Run(sc.name, func(t *testing.T) { s.runScenario(t, strconv.Itoa(i), sc) }) {
-			s.awaitHealthy(t) // or no other scene can follow
+			s.awaitHealthy(t) // the next scenario needs a healthy cluster
 		}
 	}
 }
 
-// runScenario plays a scene under a client of that name, and judges what that wrote.
+// runScenario runs a scenario under a recorder with the given name, and verifies its writes.
 func (s postgresCluster) runScenario(t *testing.T, client string, sc postgresScenario) {
 	began := time.Now()
 	t.Cleanup(func() {

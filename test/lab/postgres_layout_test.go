@@ -11,8 +11,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// likeRHEL has Debian's programs run by a unit as PostgreSQL's packages for RHEL have it. The data
-// directory and a tablespace are mount points; pg_wal is one on n1, and a link on the others.
+// likeRHEL runs Debian's programs in a unit like that of PostgreSQL's RHEL packages. The data
+// directory and a tablespace are mount points. pg_wal is a mount point on n1, and a symlink
+// elsewhere.
 const likeRHEL = `
 apt-get install -y postgresql-15 ./ferryman_*.deb
 pg_dropcluster --stop 15 main
@@ -65,8 +66,8 @@ END
 ferryman setup
 `
 
-// TestPostgreSQLLayoutsOnHosts: agents in their sandboxes make, rewind and copy databases on disks
-// of their own.
+// TestPostgreSQLLayoutsOnHosts checks that sandboxed agents can create, rewind and clone databases
+// that span several mount points.
 func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 	s := newPostgresCluster(t)
 	page := setupGuide(t, "New cluster")
@@ -76,9 +77,9 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 		`-c "create table spaced tablespace ts as select generate_series(1, 1000) k"`)
 	awaitOutput := func(host, command, want string) {
 		t.Helper()
-		harness.Fast.Until(t, host+" says "+want, func() error {
+		harness.Fast.Until(t, host+" prints "+want, func() error {
 			if out, err := s.try(host, "sh", "-c", command); !strings.Contains(out, want) {
-				return fmt.Errorf("it says %q (%v)", out, err)
+				return fmt.Errorf("the output is %q (%v)", out, err)
 			}
 			return nil
 		})
@@ -88,7 +89,7 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 		awaitOutput(host, psql+`-c "select (select count(*) from spaced), pg_tablespace_location(oid),
 			current_setting('data_directory') from pg_tablespace"`, "1000|/srv/ts|/srv/pg")
 	}
-	if harness.PrimaryHost(s.awaitHealthy(t)) == "n1" { // whose WAL is the hardest to move
+	if harness.PrimaryHost(s.awaitHealthy(t)) == "n1" { // its pg_wal is a mount point
 		s.run(t, "n1", "ferryman switchover n2")
 		awaitOutput("n1", psql+"-c 'select status from pg_stat_wal_receiver'", "streaming")
 	}
@@ -96,11 +97,11 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 	const asOwner = "cd /; runuser -u postgres -- /usr/pgsql-15/bin/"
 	for _, sc := range []struct{ name, obstacle, asides string }{
 		{"rewound", "install -m 400 /dev/null /srv/pg/server.key", "1"},
-		{"copied anew", "install -m 400 /dev/null /srv/pg/base/odd", "4"},
+		{"cloned", "install -m 400 /dev/null /srv/pg/base/odd", "4"},
 	} {
 		s.awaitHealthy(t)
 		awaitAllRows("n1")
-		// Somebody promotes it by hand, twice, so that no other has a timeline of that number.
+		// Promote n1 by hand twice, so that no other node has the same timeline ID.
 		s.run(t, "n1", stop+"for i in 1 2; do install -o postgres /dev/null /srv/pg/standby.signal\n"+
 			asOwner+"pg_ctl -D /srv/pg -l /tmp/by-hand.log -o '-p 5433 -c wal_keep_size=1GB' start\n"+
 			psql+"-p 5433 -c 'select pg_promote()' -c 'delete from spaced'\n"+

@@ -13,10 +13,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: hosts that are lost, cut off, or away for long.
+// Scenarios of TestPostgreSQLOnHosts: host losses, partitions and long outages.
 
-// partitionFromPeers cuts the primary's host off from the others, and not from the clients, which go on
-// to write there.
+// partitionFromPeers partitions the primary from the other hosts. Clients can still write to it.
 func (s postgresCluster) partitionFromPeers(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, at := harness.PrimaryHost(before), time.Now()
@@ -24,28 +23,28 @@ func (s postgresCluster) partitionFromPeers(t *testing.T, rec *harness.Recorder)
 		s.lab(t, "cut", host, other)
 	}
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	if n := s.lab(t, "heal"); n == "0" {
-		t.Error("the cut met no packet")
+		t.Error("the partition dropped no packet")
 	}
 	s.awaitRejoin(t, host, after)
 }
 
-// losePrimaryHost takes the power from the primary's host, and gives it back.
+// losePrimaryHost cuts the power of the primary's host, and boots it after the failover.
 func (s postgresCluster) losePrimaryHost(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	at := time.Now()
 	s.lab(t, "kill", host)
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.lab(t, "start", host)
 	s.awaitRejoin(t, host, after)
 }
 
-// losePrimaryWithLaggingStandby loses the primary's host while a replica lacks what others acknowledged: the
-// other one takes its place. A primary that is cut off from Raft's leader would lose its role
-// first.
+// losePrimaryWithLaggingStandby loses the primary while one standby lacks acknowledged writes. The
+// other standby must be promoted. The lagging one is not the Raft leader, because a primary that is
+// partitioned from the leader would lose its lease first.
 func (s postgresCluster) losePrimaryWithLaggingStandby(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, behind := harness.PrimaryHost(before), harness.Replicas(before)[0]
@@ -54,7 +53,7 @@ func (s postgresCluster) losePrimaryWithLaggingStandby(t *testing.T, rec *harnes
 	}
 	s.lab(t, "cut", host, behind)
 	has := s.sql(behind, "select pg_last_wal_receive_lsn()")
-	harness.Slow.Until(t, "others have more than "+behind, func() error {
+	harness.Slow.Until(t, "the primary is ahead of "+behind, func() error {
 		if ahead := s.sql(host, "select pg_current_wal_flush_lsn() - '"+has+"'::pg_lsn > 10000"); ahead != "t" {
 			return errors.New(ahead)
 		}
@@ -65,14 +64,14 @@ func (s postgresCluster) losePrimaryWithLaggingStandby(t *testing.T, rec *harnes
 	s.lab(t, "heal")
 	after := s.awaitConfirmedFailover(t, rec, before)
 	if harness.PrimaryHost(after) == behind {
-		t.Errorf("%s became the primary, which lacked what was acknowledged\n%s", behind, harness.EventLog(after))
+		t.Errorf("%s was promoted although it lacked acknowledged writes\n%s", behind, harness.EventLog(after))
 	}
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.lab(t, "start", host)
 	s.awaitRejoin(t, host, after)
 }
 
-// loseAllHosts takes the power from all hosts at once, and gives it back.
+// loseAllHosts cuts the power of all hosts at once, and boots them again.
 func (s postgresCluster) loseAllHosts(t *testing.T, rec *harness.Recorder) {
 	s.awaitHealthy(t)
 	at := time.Now()
@@ -87,7 +86,7 @@ func (s postgresCluster) loseAllHosts(t *testing.T, rec *harness.Recorder) {
 	t.Logf("all hosts were lost, the primary is %s: no write was acknowledged for %s", harness.PrimaryHost(after), s.gapSince(rec, at))
 }
 
-// bootWithTypo cuts the power while a mistake lies dormant in every agent's configuration.
+// bootWithTypo adds a typo to the configuration of every running agent, and then cuts the power.
 func (s postgresCluster) bootWithTypo(t *testing.T, rec *harness.Recorder) {
 	const file = "/etc/ferryman/agent.d/typo.yaml"
 	for _, host := range labHosts {
@@ -97,12 +96,12 @@ func (s postgresCluster) bootWithTypo(t *testing.T, rec *harness.Recorder) {
 	s.loseAllHosts(t, rec)
 }
 
-// rebootHosts restarts the host of a standby, and then that of the primary, which hands over first.
+// rebootHosts reboots a standby's host, and then the primary's, which must switch over first.
 func (s postgresCluster) rebootHosts(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	for epochs, host := range []string{harness.Replicas(before)[0], harness.PrimaryHost(before)} {
 		at := time.Now()
-		_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
+		_, _ = s.try(host, "systemctl", "reboot") // the reboot may interrupt the command
 		s.await(t, host+" is back", harness.Holds(func(r model.Report) bool {
 			boot := harness.StatusOf(t, r, host).BootID
 			return boot != "" && boot != harness.StatusOf(t, before, host).BootID
@@ -116,7 +115,7 @@ func (s postgresCluster) rebootHosts(t *testing.T, rec *harness.Recorder) {
 	}
 }
 
-// failRewind has an old primary whose pg_rewind fails each time: it is cloned.
+// failRewind makes pg_rewind fail on the old primary, which must then be cloned.
 func (s postgresCluster) failRewind(t *testing.T, rec *harness.Recorder) {
 	const program = "/usr/lib/postgresql/15/bin/pg_rewind"
 	before := s.awaitHealthy(t)
@@ -128,10 +127,11 @@ func (s postgresCluster) failRewind(t *testing.T, rec *harness.Recorder) {
 	}
 }
 
-// withLongQueries lets the queries on a standby hold up its replay without end.
+// withLongQueries lets queries on a standby block WAL replay indefinitely.
 const withLongQueries = synchronous + ", parameters: {max_standby_streaming_delay: '-1'}"
 
-// losePrimaryWithBlockedReplay loses the primary's host, and then a postmaster, while no standby replays.
+// losePrimaryWithBlockedReplay loses the primary's host, and then a postmaster, while no standby
+// replays.
 func (s postgresCluster) losePrimaryWithBlockedReplay(t *testing.T, rec *harness.Recorder) {
 	s.blockReplay(t, "first-report")
 	s.losePrimaryHost(t, rec)
@@ -140,7 +140,7 @@ func (s postgresCluster) losePrimaryWithBlockedReplay(t *testing.T, rec *harness
 	s.awaitRecovery(t, rec, before)
 }
 
-// blockReplay has a query on each standby read a table that the primary drops.
+// blockReplay blocks WAL replay on each standby with a query on a table that the primary drops.
 func (s postgresCluster) blockReplay(t *testing.T, unit string) model.Report {
 	t.Helper()
 	before := s.awaitHealthy(t)
@@ -153,7 +153,7 @@ func (s postgresCluster) blockReplay(t *testing.T, unit string) model.Report {
 	}
 	s.mustSQL(t, host, "delete from reported", "vacuum reported", "drop table reported")
 	for _, h := range harness.Replicas(before) {
-		s.await(t, h+" tells that it has received more than it has replayed", harness.Holds(func(r model.Report) bool {
+		s.await(t, h+" reports that it has received more WAL than it has replayed", harness.Holds(func(r model.Report) bool {
 			d := instanceOn(r, h).Detail
 			return d != nil && d.Received > d.Replayed+10000
 		}))
@@ -161,17 +161,18 @@ func (s postgresCluster) blockReplay(t *testing.T, unit string) model.Report {
 	return before
 }
 
-// withLittleWAL keeps two segments for a standby that is away, and denies it the archive.
+// withLittleWAL retains only two WAL segments for a standby that is down, and disables restores
+// from the WAL archive.
 const withLittleWAL = synchronous +
 	", parameters: {max_slot_wal_keep_size: 32MB, wal_keep_size: '0', restore_command: 'exit 1'}"
 
-// outlastWALRetention has a standby miss more WAL than its slot may keep.
+// outlastWALRetention keeps a standby down until the primary has removed WAL that it needs.
 func (s postgresCluster) outlastWALRetention(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, away := harness.PrimaryHost(before), harness.Replicas(before)[0]
 	s.lab(t, "kill", away)
 	needed := s.mustSQL(t, host, "select pg_walfile_name(pg_current_wal_lsn())")
-	harness.Slow.Until(t, "the primary gives up the WAL that "+away+" needs", func() error {
+	harness.Slow.Until(t, "the primary removes the WAL that "+away+" needs", func() error {
 		kept := "select count(*) from pg_ls_waldir() where name = '" + needed + "'"
 		if s.mustSQL(t, host, append(switchSegments(1), "checkpoint", kept)...) != "0" {
 			return errors.New("it still has " + needed)

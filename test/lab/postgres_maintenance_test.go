@@ -9,9 +9,10 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: what people and their package tools do to a cluster.
+// Scenarios of TestPostgreSQLOnHosts: maintenance by operators and package tools.
 
-// changeMaxConnections changes a parameter of which no replica may have less than its primary, up and down.
+// changeMaxConnections raises and lowers max_connections, which must never be lower on a standby
+// than on the primary.
 func (s postgresCluster) changeMaxConnections(t *testing.T, rec *harness.Recorder) {
 	for _, n := range []string{"200", "50"} {
 		at := time.Now()
@@ -26,8 +27,8 @@ func (s postgresCluster) changeMaxConnections(t *testing.T, rec *harness.Recorde
 	}
 }
 
-// restartOldPrimaryByHand has the host of a primary without its agent, and starts its database in all ways
-// that Debian has: it takes no write, not one.
+// restartOldPrimaryByHand stops the primary's agent, and then starts its database in every way that
+// Debian offers. The database must never accept a write.
 func (s postgresCluster) restartOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -47,8 +48,8 @@ func (s postgresCluster) restartOldPrimaryByHand(t *testing.T, rec *harness.Reco
 	s.awaitRejoin(t, host, after)
 }
 
-// reinstallPackage does on each host what an upgrade of Debian's does, whose package stops and starts
-// all clusters by itself.
+// reinstallPackage reinstalls postgresql-15 on each host. As in an upgrade, Debian's package
+// scripts restart the server.
 func (s postgresCluster) reinstallPackage(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	for _, host := range append(harness.Replicas(before), harness.PrimaryHost(before)) {
@@ -56,6 +57,6 @@ func (s postgresCluster) reinstallPackage(t *testing.T, rec *harness.Recorder) {
 		s.run(t, host, "DEBIAN_FRONTEND=noninteractive apt-get install -y -q --reinstall postgresql-15=$(dpkg-query -W -f '${Version}' postgresql-15)")
 		after := s.awaitHealthy(t)
 		rec.AwaitWrite(t)
-		t.Logf("installed again on %s, the primary is %s: no write was acknowledged for %s", host, harness.PrimaryHost(after), s.gapSince(rec, at))
+		t.Logf("reinstalled on %s, the primary is %s: no write was acknowledged for %s", host, harness.PrimaryHost(after), s.gapSince(rec, at))
 	}
 }

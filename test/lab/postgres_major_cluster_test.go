@@ -21,7 +21,7 @@ import (
 // majorTimeout covers the installation of a package, or a clone, on a busy machine.
 const majorTimeout = 4 * time.Minute
 
-// majorTest is a cluster on PostgreSQL 15 whose hosts are offered 17, with a client that remembers its
+// majorTest is a PostgreSQL 15 cluster that can upgrade to 17, with a client that records its
 // acknowledged rows.
 type majorTest struct {
 	postgresCluster
@@ -50,7 +50,8 @@ func mountDisks(dirs ...string) string {
 	`
 }
 
-// desiredStateScript returns a script that writes the first desired state, with more keys of the database.
+// desiredStateScript returns a script that writes the first desired state, with more keys of the
+// database.
 func (m *majorTest) desiredStateScript(database string) string {
 	return fmt.Sprintf(`echo postgresql-15 >>/etc/ferryman/packages
 cat >/etc/ferryman/desired.yaml <<END
@@ -133,7 +134,7 @@ func settledVersion(r model.Report) (version string, err error) {
 	for id, member := range s.Members {
 		switch in := instanceOn(r, member.Name); {
 		case !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp || member.Want != model.WantActive:
-			return "", fmt.Errorf("%s is away", member.Name)
+			return "", fmt.Errorf("%s is unreachable or not active", member.Name)
 		case major.IsReserve(id):
 			if in.Reserve == nil || in.Reserve.Checked.IsZero() || in.Reserve.Problem != "" {
 				return "", fmt.Errorf("the reserve %s reports %+v", member.Name, in.Reserve)
@@ -147,7 +148,7 @@ func settledVersion(r model.Report) (version string, err error) {
 	return version, nil
 }
 
-// awaitSettled waits until the cluster rests on a version, and verifies its data.
+// awaitSettled waits until the cluster has settled on a version, and verifies its data.
 func (m *majorTest) awaitSettled(t *testing.T, want debVersion) model.Report {
 	t.Helper()
 	w := harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}

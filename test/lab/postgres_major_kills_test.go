@@ -69,7 +69,7 @@ const (
 )
 
 // TestMajorUpgradeSurvivesKillsOnHosts upgrades and undoes under pgbench until each victim has been
-// killed in each phase. Whenever the cluster comes to rest, its data are verified.
+// killed in each phase. It verifies the data whenever the cluster has settled.
 func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
 	m := newMajorTest(t)
 	page := setupGuide(t, "New cluster")
@@ -116,13 +116,13 @@ func (m *majorTest) killInEachPhase(t *testing.T) {
 			pending = slices.Delete(pending, due, due+1)
 			continue
 		}
-		t.Logf("at rest on %s in phase %s, with %s as the primary %s", version, acted.Phase, harness.PrimaryHost(r), acted.Reason)
+		t.Logf("settled on %s in phase %s, with %s as the primary %s", version, acted.Phase, harness.PrimaryHost(r), acted.Reason)
 		m.verify(t, r)
 		if log := harness.EventLog(r); strings.Contains(log, "MISSING") {
 			t.Fatalf("a loss was reported:\n%s", log)
 		}
 		if rests++; rests > 40 {
-			t.Fatalf("these kills never had their turn: %v", pending)
+			t.Fatalf("these kills were never applied: %v", pending)
 		} else if len(pending) == 0 && acted.In(model.MajorReversible) {
 			return
 		}
@@ -154,7 +154,7 @@ func (m *majorTest) kill(t *testing.T, r model.Report, k majorKill) {
 	m.lab(t, "start", host)
 }
 
-// proceed gives a resting cluster the command that leads to its next upgrade or undo.
+// proceed runs the command that starts a settled cluster's next upgrade or undo.
 func (m *majorTest) proceed(t *testing.T, r model.Report) {
 	t.Helper()
 	switch major := r.State.Major; major.Phase {
@@ -165,7 +165,7 @@ func (m *majorTest) proceed(t *testing.T, r model.Report) {
 	case model.MajorUndone:
 		m.ferryman(t, "n1", "rollout lift postgresql/"+m.next.number())
 	default:
-		t.Fatalf("the way back is lost: the upgrade is in phase %s %s", major.Phase, major.Reason)
+		t.Fatalf("an undo is no longer possible: the upgrade is in phase %s %s", major.Phase, major.Reason)
 	}
 }
 

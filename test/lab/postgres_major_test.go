@@ -35,7 +35,7 @@ func newMajorGuide(t *testing.T) majorGuide {
 	return g
 }
 
-// withDisksAndBackups precedes the first start of a host's agent.
+// withDisksAndBackups is a script that runs on each host before its agent first starts.
 var withDisksAndBackups = aptInstall + "iputils-arping postgresql-15-pgvector\n" + mountDisks("/srv/wal", "/srv/ts") + `
 	install -d -o postgres -g postgres -m 700 /var/lib/postgresql/15/main /shared/backups
 	ln -s /srv/wal /var/lib/postgresql/15/main/pg_wal

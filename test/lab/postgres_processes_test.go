@@ -12,21 +12,21 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: processes that end, hang or take their time.
+// Scenarios of TestPostgreSQLOnHosts: processes that crash, hang or are slow.
 
-// suspendPostmaster stops the first process of the primary, whose sessions go on to commit: all of them have
-// to end before another takes writes.
+// suspendPostmaster sends SIGSTOP to the primary's postmaster. Its backends can still commit, so
+// all of them must be gone before another node accepts writes.
 func (s postgresCluster) suspendPostmaster(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, at := harness.PrimaryHost(before), time.Now()
 	s.run(t, host, "kill -STOP $(systemctl show --value --property=MainPID "+instance+")")
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.awaitRejoin(t, host, after)
 }
 
-// killUnstartablePrimary kills a primary that was told by hand to load what is not there. As under any load,
-// it has some WAL that it has not sent.
+// killUnstartablePrimary kills a primary that cannot restart, because ALTER SYSTEM has named a
+// missing library. As under real load, the primary has some unsent WAL.
 func (s postgresCluster) killUnstartablePrimary(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, at := harness.PrimaryHost(before), time.Now()
@@ -39,8 +39,8 @@ func (s postgresCluster) killUnstartablePrimary(t *testing.T, rec *harness.Recor
 	s.mustSQL(t, host, "set synchronous_commit = local", "insert into kept values (0)")
 	s.run(t, host, killPostmaster)
 	after := s.awaitConfirmedFailover(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
-	harness.Slow.Until(t, "the status says why it does not start", func() error {
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	harness.Slow.Until(t, "an event explains the failed start", func() error {
 		if out := s.ferryman(t, host, "events"); !strings.Contains(out, "nope") {
 			return errors.New(out)
 		}
@@ -52,16 +52,16 @@ func (s postgresCluster) killUnstartablePrimary(t *testing.T, rec *harness.Recor
 
 const killPostmaster = "kill -9 $(systemctl show --value --property=MainPID " + instance + ")"
 
-// killPostmasters kills the first process of the primary, and then of a replica.
+// killPostmasters kills the postmaster of the primary, and then that of a replica.
 func (s postgresCluster) killPostmasters(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	for _, host := range []string{harness.PrimaryHost(before), harness.Replicas(before)[0]} {
 		old := s.unitProperty(t, host, instance, "InvocationID")
 		at := time.Now()
 		s.run(t, host, killPostmaster)
-		harness.Slow.Until(t, "the database of "+host+" is started anew", func() error {
+		harness.Slow.Until(t, "the database of "+host+" is restarted", func() error {
 			if now := s.unitProperty(t, host, instance, "InvocationID"); now == old {
-				return errors.New("it is not")
+				return errors.New("not yet")
 			}
 			return nil
 		})
@@ -72,7 +72,7 @@ func (s postgresCluster) killPostmasters(t *testing.T, rec *harness.Recorder) {
 	}
 }
 
-// idleSession opens a session on a host, and stops its backend.
+// idleSession opens a session on a host, and suspends its backend.
 func (s postgresCluster) idleSession(t *testing.T, host string) (pid string) {
 	t.Helper()
 	s.inBackground(t, host, "session", "psql -c 'select pg_sleep(3600)'")
@@ -105,11 +105,12 @@ func (s postgresCluster) awaitRecovery(t *testing.T, rec *harness.Recorder, befo
 	})
 	rec.AwaitWrite(t)
 	after := s.awaitHealthy(t)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), harness.PrimaryHost(before), s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), harness.PrimaryHost(before), s.gapSince(rec, at))
 	return after
 }
 
-// orphanBackend kills a postmaster of which a backend takes no notice. No server starts beside that.
+// orphanBackend kills the postmaster while a suspended backend survives it. The backend must be
+// gone before a new server starts.
 func (s postgresCluster) orphanBackend(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -119,8 +120,7 @@ func (s postgresCluster) orphanBackend(t *testing.T, rec *harness.Recorder) {
 	s.run(t, host, "test ! -e /proc/"+orphan)
 }
 
-// crashBackend has the server go through recovery under the same postmaster: its unit sees
-// nothing of that.
+// crashBackend causes crash recovery under the same postmaster, which systemd does not notice.
 func (s postgresCluster) crashBackend(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -128,8 +128,8 @@ func (s postgresCluster) crashBackend(t *testing.T, rec *harness.Recorder) {
 	s.awaitRecovery(t, rec, before)
 }
 
-// slowDownRecovery kills a primary that has much more WAL than its standbys, and lets its recovery
-// crawl for longer than a primary that hangs would keep its place.
+// slowDownRecovery kills a primary that is far ahead of its standbys, and slows its crash recovery
+// beyond the time after which a hung primary is replaced. The recovery must be allowed to finish.
 func (s postgresCluster) slowDownRecovery(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -159,11 +159,11 @@ func (s postgresCluster) slowDownRecovery(t *testing.T, rec *harness.Recorder) {
 	s.run(t, host, "kill -CONT "+startup)
 	after := s.awaitRecovery(t, rec, before)
 	if harness.PrimaryHost(after) != host || s.unitProperty(t, host, instance, "InvocationID") != start {
-		t.Errorf("the recovery of %s was cut short", host)
+		t.Errorf("the recovery of %s was interrupted", host)
 	}
 }
 
-// killAgentAndGuard kills the agent of the primary, and then its guard: the database takes no notice.
+// killAgentAndGuard kills the primary's agent, and then its guard. The database must keep running.
 func (s postgresCluster) killAgentAndGuard(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -172,12 +172,13 @@ func (s postgresCluster) killAgentAndGuard(t *testing.T, rec *harness.Recorder) 
 		s.run(t, host, "kill -9 "+s.unitProperty(t, host, unit, "MainPID"))
 		rec.AwaitWriteAfterLease(t)
 		if harness.PrimaryHost(s.awaitHealthy(t)) != host || s.unitProperty(t, host, instance, "InvocationID") != start {
-			t.Fatalf("the end of %s ended the primary", unit)
+			t.Fatalf("killing %s restarted or replaced the primary", unit)
 		}
 	}
 }
 
-// suspendAgent stops the agent of the primary: its guard alone has to end the writes in time.
+// suspendAgent suspends the primary's agent, so that the guard alone must fence the database in
+// time.
 func (s postgresCluster) suspendAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)

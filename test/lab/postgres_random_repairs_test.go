@@ -11,7 +11,7 @@ import (
 	"ferryman/test/internal/random"
 )
 
-// repairs returns damage to one replica, which must not affect writes on the primary.
+// repairs returns actions that damage one replica. They must not affect writes on the primary.
 func (s postgresCluster) repairs() []random.Action {
 	online := func(script string) actionFunc {
 		return func(t *testing.T, on random.Target) { s.disturbReplica(t, on, script) }

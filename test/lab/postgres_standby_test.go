@@ -23,8 +23,8 @@ import (
 
 const sharedRepository = "/shared/backups"
 
-// standbyTest follows docs/postgresql/standby-clusters.md with an eastern cluster of three hosts and a
-// western one of a single host.
+// standbyTest follows docs/postgresql/standby-clusters.md with an eastern cluster of three hosts
+// and a western one of a single host.
 type standbyTest struct {
 	postgresCluster
 	east, west []string

@@ -12,7 +12,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Scenes of TestPostgreSQLOnHosts: planned switchovers, and what stands in their way.
+// Scenarios of TestPostgreSQLOnHosts: switchovers and their obstacles.
 
 // switchOverAndBack moves the primary to another host, and back.
 func (s postgresCluster) switchOverAndBack(t *testing.T, rec *harness.Recorder) {
@@ -29,7 +29,8 @@ func (s postgresCluster) switchOverAndBack(t *testing.T, rec *harness.Recorder) 
 	}
 }
 
-// switchOver has one switchover succeed, at the first try.
+// switchOver runs a switchover that must succeed at the first attempt, and returns the write
+// downtime.
 func (s postgresCluster) switchOver(t *testing.T, rec *harness.Recorder, to string) time.Duration {
 	t.Helper()
 	at := time.Now()
@@ -41,7 +42,8 @@ func (s postgresCluster) switchOver(t *testing.T, rec *harness.Recorder, to stri
 	return s.gapSince(rec, at)
 }
 
-// repeatSwitchover goes round all hosts. Each successor has all, so that nobody is rewound.
+// repeatSwitchover rotates the primary through all hosts. Each candidate receives all WAL, so no
+// node may need a rewind.
 func (s postgresCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	var gaps []time.Duration
@@ -55,13 +57,14 @@ func (s postgresCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder) {
 	}
 	for _, h := range labHosts {
 		if aside := instanceOn(after, h).SetAside; len(aside) > len(instanceOn(before, h).SetAside) {
-			t.Errorf("%s had what a successor lacked: %v", h, aside)
+			t.Errorf("%s had WAL that a new primary lacked: %v", h, aside)
 		}
 	}
 	t.Logf("%d switchovers: no write was acknowledged for %s (median), at most %s", len(gaps), harness.Median(gaps), slices.Max(gaps))
 }
 
-// abortSwitchover switches over to a standby that receives nothing: the old primary serves again.
+// abortSwitchover switches over to a standby that receives no WAL. The switchover must be aborted,
+// and the old primary must serve again.
 func (s postgresCluster) abortSwitchover(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	to, at := harness.Replicas(before)[0], time.Now()
@@ -73,15 +76,15 @@ func (s postgresCluster) abortSwitchover(t *testing.T, rec *harness.Recorder) {
 		t.Error("writes waited for switchoverTimeout; want writeBudget to bound that")
 	}
 	rec.AwaitWrite(t)
-	t.Logf("called off: no write was acknowledged for %s", s.gapSince(rec, at))
+	t.Logf("aborted: no write was acknowledged for %s", s.gapSince(rec, at))
 	resume()
 	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is %s, and was %s", harness.PrimaryHost(after), harness.PrimaryHost(before))
 	}
 }
 
-// switchOverWithStuckBackend switches over while a backend takes no notice of the shutdown, as one in a long
-// call of an extension. After switchoverTimeout the server is killed, and writes go on.
+// switchOverWithStuckBackend switches over while a backend ignores the shutdown, as in a long call
+// of an extension. After switchoverTimeout the server is killed, and writes resume.
 func (s postgresCluster) switchOverWithStuckBackend(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	to := harness.Replicas(before)[0]
@@ -92,11 +95,12 @@ func (s postgresCluster) switchOverWithStuckBackend(t *testing.T, rec *harness.R
 	t.Logf("no write was acknowledged for %s: %s", s.gapSince(rec, at), out)
 }
 
-// withStreams lets consumers of changes in, and has a server wait for its receivers without end.
+// withStreams enables logical decoding, and makes the server wait indefinitely for its WAL
+// receivers.
 const withStreams = synchronous + ", parameters: {wal_level: logical, wal_sender_timeout: '0'}"
 
-// switchOverWithStuckReceiver switches over while a program receives WAL and confirms none. A shutdown waits for
-// a physical receiver after its checkpoint, and for a logical one before.
+// switchOverWithStuckReceiver switches over while a program receives WAL and confirms none. A
+// shutdown waits for a physical receiver after its checkpoint, and for a logical one before.
 func (s postgresCluster) switchOverWithStuckReceiver(t *testing.T, rec *harness.Recorder) {
 	for _, receiver := range []string{
 		"pg_receivewal --no-loop --directory=$(runuser -u postgres -- mktemp -d)",
@@ -114,29 +118,31 @@ func (s postgresCluster) switchOverWithStuckReceiver(t *testing.T, rec *harness.
 	}
 }
 
-// switchOverWithStuckStandby switches over while the connection to a third host takes no more WAL.
+// switchOverWithStuckStandby switches over while the third host's WAL receiver is suspended.
 func (s postgresCluster) switchOverWithStuckStandby(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	_, resume := s.suspendBackend(t, harness.Replicas(before)[1], walReceiver)
 	s.mustSQL(t, host, switchSegments(4)...)
 	t.Logf("no write was acknowledged for %s", s.switchOver(t, rec, harness.Replicas(before)[0]))
-	s.await(t, host+" follows", harness.Holds(func(r model.Report) bool { return instanceOn(r, host).Streaming }))
+	s.await(t, host+" is streaming", harness.Holds(func(r model.Report) bool { return instanceOn(r, host).Streaming }))
 	resume()
 }
 
-// withArchive has an archive that takes nothing while a file is there, and notes what it took.
+// withArchive sets an archive_command that blocks while /srv/archive-hangs exists, and records each
+// archived file.
 const withArchive = synchronous + `, parameters: {archive_mode: 'on', archive_command: ` +
 	`'while test -e /srv/archive-hangs; do sleep 0.2; done; ` +
 	archivePush + ` && echo %f >>` + pgHome + `/archived'}`
 
-// blockArchive gives the primary a backlog. What it returns ends that, and wants all archived.
+// blockArchive builds up an archiving backlog. The returned function unblocks the archiver, and
+// waits until the backlog is archived.
 func (s postgresCluster) blockArchive(t *testing.T, host string) (drain func()) {
 	t.Helper()
 	resume := s.runUndoable(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
 	s.mustSQL(t, host, switchSegments(3)...)
 	backlog := s.run(t, host, "basename -s .ready "+pgData+"/pg_wal/archive_status/*.ready")
-	s.await(t, "the backlog is told", harness.Holds(func(r model.Report) bool {
+	s.await(t, "the archiving backlog is reported", harness.Holds(func(r model.Report) bool {
 		d := instanceOn(r, host).Detail
 		return d != nil && d.Archive != nil && d.Archive.Waiting >= 3
 	}))
@@ -151,21 +157,22 @@ func (s postgresCluster) blockArchive(t *testing.T, host string) (drain func()) 
 	}
 }
 
-// switchOverWithBlockedArchive switches over while the archive hangs. The old primary comes back after its backlog,
-// which no other archives.
+// switchOverWithBlockedArchive switches over while archiving hangs. The old primary rejoins only
+// after archiving its backlog, which no other node would archive.
 func (s postgresCluster) switchOverWithBlockedArchive(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	drain := s.blockArchive(t, host)
 	t.Logf("no write was acknowledged for %s", s.switchOver(t, rec, harness.Replicas(before)[0]))
-	rec.AwaitWriteAfterLease(t) // its guard has to leave it alone
+	rec.AwaitWriteAfterLease(t) // the guard must not kill the old primary
 	s.awaitOutput(t, host, "status", "still archiving")
 	s.awaitOutput(t, host, "status", "kill -QUIT") // advice comes only after a while
 	drain()
 	s.awaitRejoin(t, host, s.currentReport(t))
 }
 
-// abortSwitchoverWithBlockedArchive wants the old primary to serve again while its archive still hangs.
+// abortSwitchoverWithBlockedArchive checks that the old primary serves again after an aborted
+// switchover, while its archiver still hangs.
 func (s postgresCluster) abortSwitchoverWithBlockedArchive(t *testing.T, rec *harness.Recorder) {
 	drain := s.blockArchive(t, harness.PrimaryHost(s.awaitHealthy(t)))
 	s.abortSwitchover(t, rec)

@@ -14,9 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Debian starts PostgreSQL at boot by postgresql.service, which is enabled and
-// starts nothing itself, but each cluster by an instance of postgresql@.service
-// that a generator adds. The hosts have it from their image.
+// Debian's postgresql.service starts nothing itself. A generator adds an instance of
+// postgresql@.service for each cluster. The lab's image has this one.
 
 const (
 	instance = "postgresql@15-main"
@@ -38,51 +37,51 @@ source: {url: "http://api:7480"}
 `,
 }
 
-// A host with Debian's PostgreSQL and two witnesses: failover is automatic, and
-// the one database comes up with writes only while its agent has a lease.
+// With automatic failover, Debian's PostgreSQL accepts writes only while its agent holds a lease.
+// The cluster has one database and two witnesses.
 func TestPostgreSQLUnitStartsReadOnly(t *testing.T) {
 	s := newLabCluster(t)
 	s.bootstrapWithWitnesses(t)
 	runScenarios(t, []scenario{
 		{"the postmaster is killed", s.killPostmasterWithAgent},
 		{"a reboot without an agent", s.startPostgreSQLWithoutAgent},
-		{"setup is taken back", s.removeSetup},
+		{"setup is removed", s.removeSetup},
 	}...)
 }
 
-// sqlOnN1 asks the database of n1, as its owner.
+// sqlOnN1 runs a query on n1 as postgres.
 func (s labCluster) sqlOnN1(query string) string {
 	out, _ := s.try("n1", "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
 	return strings.TrimSpace(out)
 }
 
-// awaitNthWrite waits until the database takes a write, which is the nth that it kept.
+// awaitNthWrite waits until the database accepts a write, and then has n rows.
 func (s labCluster) awaitNthWrite(t *testing.T, n int) {
 	t.Helper()
-	harness.Fast.Until(t, "PostgreSQL takes a write", func() error {
+	harness.Fast.Until(t, "PostgreSQL accepts a write", func() error {
 		if out := s.sqlOnN1("insert into kept values (1); select count(*) from kept"); out != fmt.Sprint(n) {
-			return fmt.Errorf("it says %q; want %d writes", out, n)
+			return fmt.Errorf("got %q; want %d rows", out, n)
 		}
 		return nil
 	})
 }
 
-// checkStandby waits until the database answers, without writes.
+// checkStandby waits until the database responds, and checks that it is read-only.
 func (s labCluster) checkStandby(t *testing.T, when string) {
 	t.Helper()
 	out := ""
-	harness.Fast.Until(t, "PostgreSQL answers "+when, func() error {
+	harness.Fast.Until(t, "PostgreSQL responds "+when, func() error {
 		if out = s.sqlOnN1("select pg_is_in_recovery()"); out != "t" && out != "f" {
 			return errors.New(out)
 		}
 		return nil
 	})
 	if write := s.sqlOnN1("insert into kept values (0)"); out != "t" || !strings.Contains(write, "read-only transaction") {
-		t.Errorf("PostgreSQL %s is in recovery: %q, and says to a write %q; want t, and that it is read-only", when, out, write)
+		t.Errorf("PostgreSQL %s: pg_is_in_recovery() returns %q and a write %q; want t and a read-only error", when, out, write)
 	}
 }
 
-// bootstrapWithWitnesses makes the database that Debian started the cluster's.
+// bootstrapWithWitnesses creates a cluster that adopts the database that Debian started on n1.
 func (s labCluster) bootstrapWithWitnesses(t *testing.T) {
 	t.Helper()
 	if out := s.sqlOnN1("create table kept (n int)"); out != "" {
@@ -106,7 +105,7 @@ func (s labCluster) bootstrapWithWitnesses(t *testing.T) {
 			s.copy(t, h, "/usr/local/lib/ferryman/postgresql", hook)
 			s.run(t, h, `chmod 755 /usr/local/lib/ferryman/postgresql; chgrp -R ferryman /etc/ferryman`)
 			if out, err := s.try(h, "sh", "-c", "sed s/@15-main// /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(out, "Type=oneshot") {
-				t.Errorf("setup with the unit that starts no database itself: %v: %s", err, out)
+				t.Errorf("setup did not refuse the oneshot unit postgresql.service: %v: %s", err, out)
 			}
 			t.Log(s.run(t, h, "ferryman setup"))
 			s.run(t, h, "systemctl restart "+instance)
@@ -128,27 +127,26 @@ func (s labCluster) awaitLease(t *testing.T) {
 	t.Helper()
 	s.awaitWith(t, harness.Fast, "automatic failover is active", func(r model.Report) error {
 		if n := r.View.Nodes[r.State.Primary.Node]; !r.State.Primary.Lease.Enforced || n.Status.Lease == nil {
-			return fmt.Errorf("the lease is %+v, and its holder says %+v", r.State.Primary.Lease, n.Status.Lease)
+			return fmt.Errorf("the lease is %+v, and the primary reports %+v", r.State.Primary.Lease, n.Status.Lease)
 		}
 		return nil
 	})
 }
 
-// killPostmasterWithAgent kills it under the eyes of its agent, which starts it again and
-// has a lease for its writes.
+// killPostmasterWithAgent kills the postmaster. The agent must restart it and hold a lease again.
 func (s labCluster) killPostmasterWithAgent(t *testing.T) {
 	before := s.unitProperty(t, "n1", instance, "InvocationID")
 	s.run(t, "n1", "kill -9 $(systemctl show --value --property=MainPID "+instance+")")
 	s.awaitNthWrite(t, 3)
 	if now := s.unitProperty(t, "n1", instance, "InvocationID"); now == before {
-		t.Error("the database was not started anew")
+		t.Error("the database was not restarted")
 	}
 	s.checkNoSystemdRestart(t, "n1", instance)
 	s.awaitLease(t)
 }
 
-// startPostgreSQLWithoutAgent restarts the host without its agent. The generator still starts
-// the database, as does a person; none gives it writes.
+// startPostgreSQLWithoutAgent reboots the host without its agent. Whether systemd or an operator
+// starts the database, it must be read-only.
 func (s labCluster) startPostgreSQLWithoutAgent(t *testing.T) {
 	s.run(t, "n1", "systemctl disable ferryman")
 	s.rebootAndAwaitBoot(t, "n1")
@@ -163,13 +161,13 @@ func (s labCluster) startPostgreSQLWithoutAgent(t *testing.T) {
 		s.run(t, "n1", start)
 		s.checkStandby(t, "after "+start)
 		if now := s.unitProperty(t, "n1", instance, "InvocationID"); now == before {
-			t.Errorf("%s did not start %s anew", start, instance)
+			t.Errorf("%s did not restart %s", start, instance)
 		}
 	}
 	s.run(t, "n1", "systemctl reload postgresql")
 	s.checkStandby(t, "after systemctl reload postgresql")
 	s.run(t, "n1", "kill -9 $(systemctl show --value --property=MainPID "+instance+")")
-	harness.Fast.Until(t, "the unit has ended", func() error {
+	harness.Fast.Until(t, "the unit has failed", func() error {
 		if got := s.unitProperty(t, "n1", instance, "ActiveState"); got != "failed" {
 			return errors.New("it is " + got)
 		}
@@ -182,7 +180,7 @@ func (s labCluster) startPostgreSQLWithoutAgent(t *testing.T) {
 	s.awaitLease(t)
 }
 
-// removeSetup takes setup back: Debian's units are as they were.
+// removeSetup runs `ferryman setup --remove`, which must restore Debian's units.
 func (s labCluster) removeSetup(t *testing.T) {
 	s.run(t, "n1", "systemctl disable --now ferryman; systemctl stop ferryman-guard")
 	t.Log(s.run(t, "n1", "ferryman setup --remove"))

@@ -16,31 +16,31 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Debian's PostgreSQL goes from one minor version to the next by the commands of
+// This file runs minor upgrades of Debian's PostgreSQL with the commands of
 // docs/postgresql/minor-upgrades.md.
 
-// debVersion is that of a package, such as 15.18-0+deb12u1.
+// debVersion is a package version, such as 15.18-0+deb12u1.
 type debVersion string
 
-// number is what PostgreSQL calls it.
+// number returns the PostgreSQL version, such as 15.18.
 func (v debVersion) number() string {
 	number, _, _ := strings.Cut(string(v), "-")
 	return number
 }
 
-// availableVersions are the version that the hosts have, and the newest that Debian serves.
+// availableVersions returns the installed version and the newest one that Debian offers.
 func (s postgresCluster) availableVersions(t *testing.T) (older, newer debVersion) {
 	t.Helper()
 	all := strings.Fields(s.run(t, labHosts[0],
 		"apt-cache madison postgresql-15 | cut -d'|' -f2 | sort -uV"))
 	if len(all) < 2 {
-		t.Fatalf("the image offers postgresql-15 %v, and an upgrade takes two: "+
-			"make it anew when Debian's main and security differ", all)
+		t.Fatalf("the image offers postgresql-15 %v, but an upgrade needs two versions: "+
+			"rebuild it when Debian's main and security repositories differ", all)
 	}
 	return debVersion(all[0]), debVersion(all[len(all)-1])
 }
 
-// runOnEach types the same on all hosts.
+// runOnEach runs a block of a guide on each host in turn.
 func (s postgresCluster) runOnEach(t *testing.T, block string) {
 	t.Helper()
 	for _, h := range labHosts {
@@ -50,8 +50,8 @@ func (s postgresCluster) runOnEach(t *testing.T, block string) {
 
 const clientTables = "create table ferryman_demo (k text primary key, v text); create table kept (n int)"
 
-// bootstrapOlderVersion makes the cluster of docs/postgresql/manual-setup.md as on the day before the newer
-// version came out, with more typed on each host before its agent starts.
+// bootstrapOlderVersion follows docs/postgresql/manual-setup.md, but keeps the older package. Each
+// host runs more before its agent starts.
 func (s postgresCluster) bootstrapOlderVersion(t *testing.T, more string) {
 	t.Helper()
 	page := setupGuide(t, "New cluster")
@@ -61,10 +61,10 @@ func (s postgresCluster) bootstrapOlderVersion(t *testing.T, more string) {
 		"alter role postgres password '"+ownerPassword+"'")
 }
 
-// lightLoad is a client that leaves the cores to the hosts.
+// lightLoad leaves most of the CPU to the hosts.
 var lightLoad = harness.Load{Writers: 1, Interval: 50 * time.Millisecond, Reports: time.Second}
 
-// minorTest is a cluster whose hosts are offered two minor versions.
+// minorTest is a cluster whose hosts can install two minor versions.
 type minorTest struct {
 	postgresCluster
 	older, newer debVersion
@@ -77,7 +77,7 @@ func newMinorTest(t *testing.T) minorTest {
 	return m
 }
 
-// page has the commands of a section, for the versions of today and with less time to watch.
+// page returns the code blocks of a section, with the available versions and a shorter bake time.
 func (m minorTest) page(t *testing.T, section string) []string {
 	t.Helper()
 	today := strings.NewReplacer(
@@ -91,7 +91,7 @@ func (m minorTest) page(t *testing.T, section string) []string {
 	return blocks
 }
 
-// publish has the next generation want a version, and adds its release where one is given.
+// publish publishes a desired state with this version, and adds its release unless that is empty.
 func (m minorTest) publish(t *testing.T, version, release string) {
 	t.Helper()
 	edit := fmt.Sprintf(`s/version: "[^"]*"/version: %q/`, version)
@@ -101,7 +101,7 @@ func (m minorTest) publish(t *testing.T, version, release string) {
 	m.editWithSed(t, edit)
 }
 
-// editWithSed makes the next generation by a script of sed.
+// editWithSed publishes the next generation of the desired state by applying a sed script.
 func (m minorTest) editWithSed(t *testing.T, script string) {
 	t.Helper()
 	next := m.currentReport(t).State.Accepted.Document.Generation + 1
@@ -112,12 +112,12 @@ func (m minorTest) editWithSed(t *testing.T, script string) {
 
 func (m minorTest) awaitAccepted(t *testing.T, generation uint64) {
 	t.Helper()
-	m.await(t, "the document is accepted", harness.Holds(func(r model.Report) bool {
+	m.await(t, "the desired state is accepted", harness.Holds(func(r model.Report) bool {
 		return r.State.Accepted.Document.Generation == generation
 	}))
 }
 
-// awaitVersion waits until so many nodes run a version, and then one more, up to all.
+// awaitVersion waits until all nodes run a version. Each node gets its own timeout.
 func (m minorTest) awaitVersion(t *testing.T, version string) model.Report {
 	t.Helper()
 	for want := 1; want <= len(labHosts); want++ {
@@ -129,7 +129,7 @@ func (m minorTest) awaitVersion(t *testing.T, version string) model.Report {
 				}
 			}
 			if there < want {
-				return fmt.Errorf("%d do; %+v\n%s", there, r.Decision.Waits, harness.EventLog(r))
+				return fmt.Errorf("only %d run it; %+v\n%s", there, r.Decision.Waits, harness.EventLog(r))
 			}
 			return nil
 		})
@@ -137,13 +137,13 @@ func (m minorTest) awaitVersion(t *testing.T, version string) model.Report {
 	return m.awaitHealthy(t)
 }
 
-// servers tells of the servers and their packages as of any database's.
+// servers returns the databaseUnit of PostgreSQL.
 func (m minorTest) servers() databaseUnit {
 	return databaseUnit{cluster: m.labCluster, unit: instance, installedCommand: "dpkg-query -W 'postgresql*' libpq5"}
 }
 
-// checkRollout wants what begin does to lead to a version: the replicas first, one switchover, and the old
-// primary last. Each server is started once, so by no script of a package.
+// checkRollout calls begin, and checks the order of the rollout: the replicas, one switchover, and
+// the old primary. Each server must start exactly once, so no package script may restart it.
 func (m minorTest) checkRollout(t *testing.T, rec *harness.Recorder, version string, begin func()) {
 	t.Helper()
 	before, starts, at := m.awaitHealthy(t), m.servers().startCounts(t), time.Now()
@@ -166,7 +166,7 @@ func (m minorTest) checkRollout(t *testing.T, rec *harness.Recorder, version str
 	}
 	want := []string{"replica", "replica", "switchover", "old primary"}
 	if !slices.Equal(order, want) || after.State.Primary.Epoch != before.State.Primary.Epoch+1 {
-		t.Errorf("it went by %q; want %q, and one more epoch\n%s", order, want, harness.EventLog(after))
+		t.Errorf("the order was %q; want %q, and one more epoch\n%s", order, want, harness.EventLog(after))
 	}
 	for h, n := range m.servers().startCounts(t) {
 		if n != starts[h]+1 {
@@ -175,7 +175,7 @@ func (m minorTest) checkRollout(t *testing.T, rec *harness.Recorder, version str
 	}
 }
 
-// checkRunning asks each server for its version, and the kernel for the directory of its program.
+// checkRunning checks each server's version, and that its executable is below the given directory.
 func (m minorTest) checkRunning(t *testing.T, v debVersion, below string) {
 	t.Helper()
 	for _, h := range labHosts {
@@ -187,7 +187,8 @@ func (m minorTest) checkRunning(t *testing.T, v debVersion, below string) {
 	}
 }
 
-// checkInstalled wants all packages of a version to be installed and held, and their server to run.
+// checkInstalled checks that all packages of a version are installed and held, and that its server
+// is running.
 func (m minorTest) checkInstalled(t *testing.T, v debVersion) {
 	t.Helper()
 	const query = `dpkg --audit; dpkg-query -W -f '${db:Status-Abbrev}${Version}\n' ` +
@@ -200,8 +201,9 @@ func (m minorTest) checkInstalled(t *testing.T, v debVersion) {
 	m.checkRunning(t, v, "/usr/lib/postgresql/")
 }
 
-// TestPostgreSQLUpgradesOnHosts: one raised version upgrades all hosts, and what cannot work leaves
-// them as they were. PL/Tcl stands for the packages that take no other version of the server.
+// TestPostgreSQLUpgradesOnHosts checks that a new version in the desired state upgrades all hosts,
+// and that a bad release leaves them unchanged. PL/Tcl represents packages that depend on the exact
+// server version.
 func TestPostgreSQLUpgradesOnHosts(t *testing.T) {
 	m := newMinorTest(t)
 	m.bootstrapOlderVersion(t, aptInstall+"postgresql-pltcl-15="+string(m.older))
@@ -210,12 +212,12 @@ func TestPostgreSQLUpgradesOnHosts(t *testing.T) {
 	m.declareVersion(t)
 	m.checkInstalled(t, m.older)
 	scenarios := []writeScenario{{"by package", m.upgradeByPackage}}
-	if harness.Long(t, "rollback, bad packages and archives") {
+	if harness.Long(t, "rollback, bad packages and tarballs") {
 		scenarios = append(scenarios,
-			writeScenario{"the way back", m.rollBackAndRetry},
+			writeScenario{"rollback and retry", m.rollBackAndRetry},
 			writeScenario{"a package that does not start", m.brokenPackage},
 			writeScenario{"a package of a major version", m.majorPackage},
-			writeScenario{"by archive", m.upgradeByTarball},
+			writeScenario{"by tarball", m.upgradeByTarball},
 		)
 	}
 	for _, sc := range scenarios {
@@ -226,7 +228,7 @@ func TestPostgreSQLUpgradesOnHosts(t *testing.T) {
 	rec.Verify(t, m.awaitHealthy(t), postgresReader{})
 }
 
-// declareVersion has the document name the version that runs.
+// declareVersion adds the running version to the desired state.
 func (m minorTest) declareVersion(t *testing.T) {
 	t.Helper()
 	m.runOnEach(t, m.page(t, "Declare the installed version")[0])
@@ -234,7 +236,7 @@ func (m minorTest) declareVersion(t *testing.T) {
 	m.watchRollout(t)
 }
 
-// watchRollout waits for the rollout to end well.
+// watchRollout waits for the rollout to succeed.
 func (m minorTest) watchRollout(t *testing.T) {
 	t.Helper()
 	m.runInSrv(t, labHosts[0], "timeout 600 "+m.page(t, "Upgrade")[1])
@@ -250,7 +252,7 @@ func (m minorTest) upgradeByPackage(t *testing.T, rec *harness.Recorder) {
 	m.checkInstalled(t, m.newer)
 }
 
-// rollBackAndRetry goes back and forth again while no source has any package.
+// rollBackAndRetry rolls back and upgrades again while the package repository is empty.
 func (m minorTest) rollBackAndRetry(t *testing.T, rec *harness.Recorder) {
 	page := m.page(t, "Roll back")
 	m.runOnEach(t, "mount -t tmpfs empty /srv/packages")
@@ -270,11 +272,11 @@ func (m minorTest) checkQuarantined(t *testing.T, version string) {
 			return
 		}
 	}
-	t.Errorf("%s is not in quarantine, only %v", version, all)
+	t.Errorf("%s is not quarantined; got %v", version, all)
 }
 
-// failsToStart puts a server in the place of that below usr, which answers questions and cannot
-// start.
+// failsToStart replaces the server below usr with a wrapper that answers -C and --version, but
+// cannot start.
 const failsToStart = `server=usr/lib/postgresql/15/bin/postgres
 	mv $server $server.real
 	cat >$server <<-'END'
@@ -285,7 +287,7 @@ const failsToStart = `server=usr/lib/postgresql/15/bin/postgres
 	chmod 755 $server
 `
 
-// publishTrees makes a package of each directory here, and a source of them.
+// publishTrees builds a package from each subdirectory, and adds them as a package repository.
 const publishTrees = `for tree in */; do
 		deb=$(basename $tree).deb
 		dpkg-deb -Znone -b $tree $deb >/dev/null && rm -r $tree
@@ -307,14 +309,15 @@ func (m minorTest) brokenPackage(t *testing.T, rec *harness.Recorder) {
 	m.checkInstalled(t, m.newer)
 }
 
-// checkRolledBack wants one replica to try a release and come back, and no other server to notice.
+// checkRolledBack checks that one replica tries a release and rolls back, and that no other server
+// is affected.
 func (m minorTest) checkRolledBack(t *testing.T, rec *harness.Recorder, version, release string) {
 	t.Helper()
 	before, was, at := m.awaitHealthy(t), m.servers().installState(t), time.Now()
 	m.publish(t, version, release)
 	out, err := m.try(labHosts[0], "timeout", "600", "ferryman", "rollout", "status", "--watch")
 	if err == nil {
-		t.Errorf("rollout status ends well: %s", out)
+		t.Errorf("rollout status reported success: %s", out)
 	}
 	after := m.awaitHealthy(t)
 	part := after.State.Rollout.Part(model.PartDatabase)
@@ -324,7 +327,7 @@ func (m minorTest) checkRolledBack(t *testing.T, rec *harness.Recorder, version,
 	tried := m.servers().installState(t)
 	maps.DeleteFunc(tried, func(host, now string) bool { return now == was[host] })
 	if part.Status != model.PartReverted || len(tried) != 1 || tried[harness.PrimaryHost(before)] != "" {
-		t.Errorf("it is %s, and touched %v; want it reverted on one replica\n%s",
+		t.Errorf("the rollout is %s, and changed %v; want it reverted on one replica\n%s",
 			part.Status, tried, harness.EventLog(after))
 	}
 }
@@ -339,7 +342,7 @@ func (m minorTest) majorPackage(t *testing.T, _ *harness.Recorder) {
 	m.checkMajorRefused(t, "17.6", "{package: {name: postgresql-17, version: 17.6-1}}")
 }
 
-// checkMajorRefused wants a major version to touch nothing, and the status to say what to do.
+// checkMajorRefused checks that a major version changes nothing, and that the status explains why.
 func (m minorTest) checkMajorRefused(t *testing.T, version, release string) {
 	t.Helper()
 	runs := harness.StatusOf(t, m.awaitHealthy(t), labHosts[0]).Services[0].Instance.Version
@@ -349,12 +352,12 @@ func (m minorTest) checkMajorRefused(t *testing.T, version, release string) {
 	m.publish(t, runs, "")
 	m.awaitHealthy(t)
 	if now := m.servers().installState(t); !maps.Equal(was, now) {
-		t.Errorf("something was touched: before %v, after %v", was, now)
+		t.Errorf("a host was changed: before %v, after %v", was, now)
 	}
 }
 
-// makeTarball makes one as the page does, of any version, by any name and with a change before it is
-// packed. It returns the release.
+// makeTarball builds a tarball as the guide describes, and runs change before packing it. It
+// returns the release entry for the desired state.
 func (m minorTest) makeTarball(t *testing.T, on *tarballServer, of debVersion, name, change string) string {
 	t.Helper()
 	dir := "/srv/" + name
@@ -372,7 +375,8 @@ func (m minorTest) makeTarball(t *testing.T, on *tarballServer, of debVersion, n
 	return fmt.Sprintf(`{archive: {url: "http://%s/%s.tar.gz", %s}}`, on.address, name, binding)
 }
 
-// upgradeByTarball leaves the packages, does with archives all that was done with them, and returns.
+// upgradeByTarball switches from packages to tarballs, repeats the package scenarios, and switches
+// back.
 func (m minorTest) upgradeByTarball(t *testing.T, rec *harness.Recorder) {
 	const store = "/var/lib/ferryman/releases/"
 	on := newTarballServer(t)

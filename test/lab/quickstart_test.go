@@ -50,7 +50,7 @@ func joinByPage(t *testing.T) func(string) string {
 	return func(string) string { return quickStartPage(t, "Create a cluster")[2] }
 }
 
-// awaitOutputOnAll checks what a command prints on each host.
+// awaitOutputOnAll waits until a command prints want on each host.
 func (s labCluster) awaitOutputOnAll(t *testing.T, command, want string) {
 	t.Helper()
 	for _, h := range labHosts {

@@ -39,7 +39,8 @@ type hostFaults struct {
 }
 
 func (f hostFaults) actions() []random.Action {
-	// With a primary, slow-dns strikes a replica. NDB's processes go on while their agents restart.
+	// With a primary, slow-dns hits a replica. NDB's processes keep running while their agents
+	// restart.
 	hostLoss, restart := random.Task, random.Fault
 	if !f.hasPrimary() {
 		hostLoss, restart = random.Fault, random.Task
@@ -65,7 +66,7 @@ func (f hostFaults) hosts() []string {
 	return f.roleHosts()
 }
 
-// victim returns the host of a fault. That is the primary, if there is one and the choice is even.
+// victim returns the host to apply a fault to: the primary, if there is one and the choice is even.
 func (f hostFaults) victim(on random.Target) string {
 	hosts := f.hosts()
 	if f.hasPrimary() {
@@ -100,7 +101,7 @@ func (f hostFaults) restarting(t *testing.T, hosts []string, do func()) {
 		for _, host := range hosts {
 			id := harness.StatusOf(t, r, host).BootID
 			if id == "" || id == harness.StatusOf(t, before, host).BootID {
-				return errors.New(host + " has not")
+				return errors.New(host + " has not reported")
 			}
 		}
 		return nil

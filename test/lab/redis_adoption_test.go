@@ -26,8 +26,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// existingRedisConfig is the redis.conf of somebody who ran Redis before: more databases than
-// are usual, TLS and no other port, users of an ACL, and another port on loopback.
+// existingRedisConfig is the redis.conf of an existing installation, with extra databases, TLS
+// only, and ACL users.
 const existingRedisConfig = `bind 0.0.0.0
 port 0
 tls-port 6379
@@ -47,14 +47,14 @@ user app on >of-the-application ~* &* +@all -@admin -@dangerous
 // database20 is where the application keeps its data.
 const database20 = 20
 
-// redisApp is an application that writes without a pause to whichever node takes its writes, as one
-// of the users that the server had before anybody thought of a cluster.
+// redisApp is an application that writes continuously to whichever node accepts writes. It logs in
+// as an ACL user that predates the cluster.
 type redisApp struct {
 	tlsConfig      *tls.Config
 	clients        map[string]*goredis.Client
 	cancel         context.CancelFunc
 	work           sync.WaitGroup
-	followsPrimary atomic.Bool // it looks for the primary; before there is a cluster the other hosts have databases of their own for a moment
+	followsPrimary atomic.Bool // off at first, when the other hosts briefly run unrelated servers
 
 	mu         sync.Mutex
 	acked      []string // keys
@@ -103,7 +103,7 @@ func (a *redisApp) write(ctx context.Context) {
 	}
 }
 
-// gap is the longest time without a write since it was asked last.
+// gap returns the longest write downtime since the last call, and the number of writes so far.
 func (a *redisApp) gap() (gap time.Duration, writes int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,12 +111,12 @@ func (a *redisApp) gap() (gap time.Duration, writes int) {
 	return gap, len(a.acked)
 }
 
-// verify asks a node for every write that was acknowledged.
+// verify stops the application, and checks that a node has every acknowledged write.
 func (a *redisApp) verify(t *testing.T, host string) {
 	t.Helper()
 	a.stop()
 	if len(a.acked) < 1000 {
-		t.Errorf("only %d writes were acknowledged; at last: %v", len(a.acked), a.lastErr)
+		t.Errorf("only %d writes were acknowledged; the last error: %v", len(a.acked), a.lastErr)
 	}
 	var missing []string
 	for part := range slices.Chunk(a.acked, 1000) {
@@ -135,7 +135,7 @@ func (a *redisApp) verify(t *testing.T, host string) {
 	}
 }
 
-// newTLSFiles are the files by which all servers, and who connects to them, know each other.
+// newTLSFiles returns the TLS files for the servers, and a matching client configuration.
 func newTLSFiles(t *testing.T) (files map[string]string, client *tls.Config) {
 	t.Helper()
 	ca, err := identity.CreateCA("databases-00000000")
@@ -164,8 +164,7 @@ func newTLSFiles(t *testing.T) (files map[string]string, client *tls.Config) {
 	return map[string]string{"/etc/redis/tls/ca.crt": string(ca.CertPEM()), "/etc/redis/tls/redis.crt": string(cert), "/etc/redis/tls/redis.key": string(key)}, client
 }
 
-// TestRedisAdoptionUnderWrites: a Redis that has served for long, as its owner set it up, becomes
-// that of a cluster under a client that writes without pause.
+// TestRedisAdoptionUnderWrites adopts a customized Redis server while a client writes to it.
 func TestRedisAdoptionUnderWrites(t *testing.T) {
 	s := newRedisCluster(t)
 	s.installAPIServer(t, serverFiles)
@@ -177,7 +176,7 @@ func TestRedisAdoptionUnderWrites(t *testing.T) {
 	}
 	s.put(t, labHosts[0], map[string]string{"/etc/redis/serves": ""})
 	app := newRedisApp(t, client)
-	// On the first host it runs as Debian starts it; the others have an empty one.
+	// Redis keeps running on the first host. On the others it is stopped and emptied.
 	start := aptInstall + `-o Dpkg::Options::=--force-confold redis-server >/dev/null && chown -R redis:redis /etc/redis
 		if [ ! -e /etc/redis/serves ]; then systemctl stop redis-server; rm -f /var/lib/redis/*; fi`
 	agents := maps.Clone(hostFiles)
@@ -188,19 +187,19 @@ func TestRedisAdoptionUnderWrites(t *testing.T) {
 
 	const process = "systemctl show --value --property=MainPID redis-server"
 	before := s.run(t, labHosts[0], process)
-	s.awaitWith(t, harness.Fast, "the database is found, and left alone", harness.WaitsWith("foreign-data"))
+	s.awaitWith(t, harness.Fast, "the existing database is detected", harness.WaitsWith("foreign-data"))
 	gap, writes := app.gap()
 	t.Logf("until it was adopted, %d writes; at most %s without one", writes, gap)
 	t.Log(s.ferryman(t, labHosts[0], "adopt "+labHosts[0]+" --dry-run"))
 	s.ferryman(t, labHosts[0], "adopt "+labHosts[0])
 	r := s.awaitHealthy(t)
 	if now := s.run(t, labHosts[0], process); now != before || harness.PrimaryHost(r) != labHosts[0] {
-		t.Errorf("adopted: process %s of %s is the primary's; want %s of %s", now, harness.PrimaryHost(r), before, labHosts[0])
+		t.Errorf("after the adoption the primary is process %s on %s; want %s on %s", now, harness.PrimaryHost(r), before, labHosts[0])
 	}
 	gap, writes = app.gap()
 	t.Logf("adopted after %d writes; at most %s without one", writes, gap)
 
-	// The next restart brings the cluster's configuration, and keeps its owner's.
+	// The next restart applies the cluster's configuration, and keeps the existing settings.
 	processes := map[string]string{}
 	for _, h := range labHosts {
 		processes[h] = s.run(t, h, process)
@@ -209,7 +208,7 @@ func TestRedisAdoptionUnderWrites(t *testing.T) {
 	for _, h := range append(slices.Clone(labHosts[1:]), labHosts[0]) { // the primary last
 		harness.Fast.Until(t, "the database of "+h+" was restarted", func() error {
 			if now := s.run(t, h, process); now == processes[h] || now == "0" {
-				return errors.New("it was not")
+				return errors.New("not yet")
 			}
 			return nil
 		})

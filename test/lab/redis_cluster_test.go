@@ -23,23 +23,23 @@ func newRedisCluster(t *testing.T) redisCluster {
 	return redisCluster{newLabCluster(t)}
 }
 
-// hostFiles are what a person writes on each host of a database, beside the
-// packages: as docs/start/install.md has it. NAME and ADDRESS are the host's.
+// hostFiles are the files that docs/start/install.md has an operator write on each database host.
 var hostFiles = map[string]string{
 	"/etc/ferryman/agent.yaml": `node: {name: NAME, address: "NAME:7440"}
 join: ["n1:7440", "n2:7440", "n3:7440"]
 source: {url: "http://api:7480"}
 database: {engine: redis, address: "ADDRESS:6379", data_dir: /var/lib/redis, password_file: /etc/ferryman/password, supervisor: systemd, unit: redis-server.service}
 `,
-	"/etc/ferryman/password": harness.Password + "\n", // without one, Redis lets in nobody from another host
+	"/etc/ferryman/password": harness.Password + "\n", // protected mode requires a password
 }
 
-// installStopped installs Debian's packages of Redis, and has nothing of it run.
+// installStopped returns a script that installs Debian's Redis packages, and leaves the server
+// stopped and empty.
 func installStopped(packages string) string {
 	return aptInstall + packages + " && systemctl stop redis-server && rm -f /var/lib/redis/*"
 }
 
-// bootstrapRedis makes all hosts a cluster with an api-server.
+// bootstrapRedis creates a cluster on all hosts, with an api-server.
 func (s redisCluster) bootstrapRedis(t *testing.T) {
 	t.Helper()
 	s.installAPIServer(t, serverFiles)
@@ -47,8 +47,8 @@ func (s redisCluster) bootstrapRedis(t *testing.T) {
 	s.installRedisCluster(t, installStopped("redis-server"), hostFiles)
 }
 
-// installRedisCluster makes hosts a cluster, one after the other, as a person does, and says
-// how long that took until they vote. Redis is how they come by their databases.
+// installRedisCluster runs the script redis on all hosts, and then installs and joins one agent
+// after another. It logs how long each took to become a voter.
 func (s redisCluster) installRedisCluster(t *testing.T, redis string, files map[string]string) {
 	t.Helper()
 	var databases sync.WaitGroup
@@ -66,7 +66,7 @@ func (s redisCluster) installRedisCluster(t *testing.T, redis string, files map[
 		s.copy(t, h, "/srv/ferryman.deb", file)
 		token := ""
 		if h != labHosts[0] {
-			token = s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // it elects itself first
+			token = s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // waits for the first election
 		}
 		began[h] = time.Now()
 		s.run(t, h, aptInstall+"/srv/ferryman.deb >/dev/null 2>&1")
@@ -81,13 +81,14 @@ func (s redisCluster) installRedisCluster(t *testing.T, redis string, files map[
 	}
 	votes := voted()
 	for _, h := range labHosts {
-		t.Logf("%s votes %s after its apt install began", h, votes[h].Sub(began[h]).Round(10*time.Millisecond))
+		t.Logf("%s was a voter %s after its apt install began", h, votes[h].Sub(began[h]).Round(10*time.Millisecond))
 	}
 	last := slices.MaxFunc(slices.Collect(maps.Values(votes)), time.Time.Compare)
-	t.Logf("all %d vote %s after the first apt install began", len(votes), last.Sub(began[labHosts[0]]).Round(10*time.Millisecond))
+	t.Logf("all %d were voters %s after the first apt install began", len(votes), last.Sub(began[labHosts[0]]).Round(10*time.Millisecond))
 }
 
-// watchVoters sees who votes and has caught up. What it returns waits until all do.
+// watchVoters records when each host becomes a voter that has caught up. The returned function
+// waits for all hosts, and returns those times.
 func (s redisCluster) watchVoters(t *testing.T) func() map[string]time.Time {
 	t.Helper()
 	votes, all := map[string]time.Time{}, make(chan struct{})
@@ -110,14 +111,13 @@ func (s redisCluster) watchVoters(t *testing.T) func() map[string]time.Time {
 		<-all
 		cancel()
 		if len(votes) < len(labHosts) {
-			t.Fatalf("only these vote: %v", votes)
+			t.Fatalf("only these hosts are voters: %v", votes)
 		}
 		return votes
 	}
 }
 
-// runWriteScenarios has scenes follow each other until one fails, and judges what was written
-// in all of them.
+// runWriteScenarios runs scenarios in order until one fails, and then verifies all recorded writes.
 func (s redisCluster) runWriteScenarios(t *testing.T, rec *harness.Recorder, scenarios []writeScenario) {
 	t.Helper()
 	for _, one := range scenarios {
@@ -128,7 +128,7 @@ func (s redisCluster) runWriteScenarios(t *testing.T, rec *harness.Recorder, sce
 	rec.Verify(t, s.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// redisCLI asks the database of a host from within.
+// redisCLI runs redis-cli on a host, and returns its output.
 func (s redisCluster) redisCLI(host string, args ...string) string {
 	out, _ := s.try(host, append([]string{"env", "REDISCLI_AUTH=" + harness.Password, "redis-cli", "-h", host}, args...)...)
 	return strings.TrimSpace(out)

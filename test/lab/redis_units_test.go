@@ -12,11 +12,10 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Whoever ends or starts the database's unit, and whether an agent runs or not,
-// it takes no writes before the cluster gave it some.
+// The tests in this file check that the database starts read-only, whoever starts its unit and
+// whether or not an agent is running.
 
-// Debian's Redis on three hosts loses its agent permanently, in each way in which a
-// host can. The other scenes of units are short, and among those of
+// A Redis host loses its agent in several ways. The shorter scenarios about units are part of
 // TestRedisSurvivesHostFailures.
 func TestRedisUnitStartsReadOnly(t *testing.T) {
 	s := newRedisCluster(t)
@@ -28,14 +27,15 @@ func TestRedisUnitStartsReadOnly(t *testing.T) {
 		{"a corrupt replica", s.corruptReplica},
 		{"an agent that keeps crashing", s.crashAgent},
 		{"a reboot without an agent", s.rebootWithoutAgent},
-		{"power without an agent", s.powerCycleWithoutAgent},
+		{"power loss without an agent", s.powerCycleWithoutAgent},
 	})
 }
 
-// checkRedisReadOnly asks a database that runs, and is a replica whomever it follows.
+// checkRedisReadOnly waits until a database responds, and checks that it is a replica that refuses
+// writes.
 func (s redisCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	t.Helper()
-	harness.Fast.Until(t, "the database of "+host+" answers "+when, func() error {
+	harness.Fast.Until(t, "the database of "+host+" responds "+when, func() error {
 		if out := s.redisCLI(host, "ping"); out != "PONG" && !strings.HasPrefix(out, "MASTERDOWN") {
 			return errors.New(out)
 		}
@@ -43,7 +43,7 @@ func (s redisCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	})
 	role, _, _ := strings.Cut(s.redisCLI(host, "role"), "\n")
 	if out := s.redisCLI(host, "set", "by-hand", "1"); role != "slave" || !strings.HasPrefix(out, "READONLY") {
-		t.Errorf("the database of %s %s is a %q, and says to a write %q; want a slave, and READONLY", host, when, role, out)
+		t.Errorf("the database on %s %s has role %q, and answers a write with %q; want slave and READONLY", host, when, role, out)
 	}
 }
 
@@ -53,11 +53,11 @@ func (s redisCluster) killDatabase(t *testing.T, host string) {
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID redis-server)")
 }
 
-// checkStartedByAgent asserts that systemd has not started the database by itself.
+// checkStartedByAgent checks that the database was restarted, and not by systemd itself.
 func (s redisCluster) checkStartedByAgent(t *testing.T, before, after model.Report, host string) {
 	t.Helper()
 	if harness.StartID(t, before, host) == harness.StartID(t, after, host) {
-		t.Errorf("the database of %s was not started anew", host)
+		t.Errorf("the database on %s was not restarted", host)
 	}
 	s.checkNoSystemdRestart(t, host, "redis-server")
 }
@@ -69,7 +69,7 @@ func (s redisCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 	at := time.Now()
 	s.killDatabase(t, host)
 	after := s.awaitNewPrimary(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.awaitRejoin(t, host, after)
 	after = s.awaitHealthy(t)
 	s.checkStartedByAgent(t, before, after, host)
@@ -79,9 +79,9 @@ func (s redisCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 	host = harness.Replicas(before)[0]
 	at = time.Now()
 	s.killDatabase(t, host)
-	s.awaitWith(t, harness.Fast, "the replica is started anew", func(r model.Report) error {
+	s.awaitWith(t, harness.Fast, "the replica is restarted", func(r model.Report) error {
 		if harness.StartID(t, r, host) == harness.StartID(t, before, host) {
-			return errors.New("it is not")
+			return errors.New("not yet")
 		}
 		return nil
 	})
@@ -91,15 +91,15 @@ func (s redisCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("a replica that was killed led to epoch %d after %d\n%s", got, want, harness.EventLog(after))
 	}
-	t.Logf("the replica of %s was whole again %s after it was killed; the longest time without a write was %s", host, time.Since(at).Round(100*time.Millisecond), s.gapSince(rec, at))
+	t.Logf("the replica on %s was healthy again %s after it was killed; the longest time without a write was %s", host, time.Since(at).Round(100*time.Millisecond), s.gapSince(rec, at))
 }
 
-// startOldPrimaryByHand stops the agent of the primary's host, which hands over and
-// leaves the database alone, and then starts the database by hand.
+// startOldPrimaryByHand stops the primary's agent, which switches over and leaves the database
+// running. It then restarts the database by hand.
 func (s redisCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	const state = "systemctl show --property=MainPID,ActiveState,Job redis-server" // a job that stops it is there at once
+	const state = "systemctl show --property=MainPID,ActiveState,Job redis-server" // Job shows a pending stop at once
 	runs, at := s.run(t, host, state), time.Now()
 	s.run(t, host, "systemctl stop ferryman")
 	if now := s.run(t, host, state); now != runs {
@@ -112,8 +112,8 @@ func (s redisCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder)
 	s.awaitRejoin(t, host, after)
 }
 
-// checkManualStartsAreReadOnly starts the database in the ways in which a person can, on a host
-// without an agent.
+// checkManualStartsAreReadOnly starts the database by hand on a host without an agent, and checks
+// that it is read-only.
 func (s redisCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
 	t.Helper()
 	for _, start := range []string{"systemctl stop redis-server; systemctl start redis-server", "systemctl restart redis-server"} {
@@ -122,8 +122,8 @@ func (s redisCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
 	}
 }
 
-// crashAgent kills the agent of the primary's host, which nothing starts again.
-// The database accepts writes until the lease has expired.
+// crashAgent kills the primary's agent and keeps it down. The database accepts writes until its
+// lease expires.
 func (s redisCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -132,7 +132,7 @@ func (s redisCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
 	at := time.Now()
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID ferryman)")
 	after := s.awaitNewPrimary(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	t.Logf("%s replaced %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	if out := s.redisCLI(host, "set", "fenced", "1"); !strings.Contains(out, "NOREPLICAS") {
 		t.Errorf("without an agent, a write got %q; want NOREPLICAS from a database that the guard has fenced", out)
 	}
@@ -141,7 +141,7 @@ func (s redisCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
 	s.awaitRejoin(t, host, after)
 }
 
-// rebootWithoutAgent restarts the primary's host, whose agent is not started at boot.
+// rebootWithoutAgent reboots the primary's host with its agent disabled.
 func (s redisCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -156,9 +156,8 @@ func (s redisCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	s.awaitRejoin(t, host, after)
 }
 
-// powerCycleWithoutAgent takes the power from the primary's host, which nobody fenced when it
-// has power again: no agent is started at boot there, and the database is, as a
-// person had it.
+// powerCycleWithoutAgent cuts the power of the primary's host, which then boots with the database
+// enabled and the agent disabled. The database must be read-only, although nothing has fenced it.
 func (s redisCluster) powerCycleWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)

@@ -15,8 +15,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// checkRefused has a rollout begin that cannot go well, and asserts that nothing but
-// preparations ran, that nothing was touched, and that writes went on.
+// checkRefused calls begin to start a rollout that cannot succeed. It checks that only preparatory
+// steps ran, that no host changed, and that writes continued.
 func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin func() (out string)) {
 	t.Helper()
 	last, before := p.awaitHealthy(t).State.LastStep, p.database.installState(t)
@@ -30,17 +30,17 @@ func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin fu
 		}
 	}
 	if after := p.database.installState(t); !maps.Equal(before, after) {
-		t.Errorf("something was touched: before %v, after %v", before, after)
+		t.Errorf("a host was changed: before %v, after %v", before, after)
 	}
 	rec.AwaitWrite(t)
 	t.Logf("after %s: %s; the longest time without a write was %s", took.Round(100*time.Millisecond), out, p.gapSince(rec, at))
 }
 
-// awaitReverted waits until a part is permanently refused, for a reason that has all of
-// the words, and returns it.
+// awaitReverted waits until a part of the rollout is reverted, checks that the reason contains all
+// of the words, and returns the reason.
 func (p *releaseTest) awaitReverted(t *testing.T, part model.Part, words ...string) string {
 	t.Helper()
-	r := p.awaitPublished(t, string(part)+" are refused", harness.RolloutIs(part, model.PartReverted))
+	r := p.awaitPublished(t, string(part)+" rollout is reverted", harness.RolloutIs(part, model.PartReverted))
 	reason := r.State.Rollout.Part(part).Reason
 	for _, word := range append(words, "stage on n") {
 		if !strings.Contains(reason, word) {
@@ -50,7 +50,7 @@ func (p *releaseTest) awaitReverted(t *testing.T, part model.Part, words ...stri
 	return model.Brief(reason)
 }
 
-// checkRefusedOnAll asserts that each host refused a release by itself.
+// checkRefusedOnAll checks that every host refused to stage a release.
 func (p *releaseTest) checkRefusedOnAll(t *testing.T, since uint64, engine, word string) {
 	t.Helper()
 	r := p.currentReport(t)
@@ -65,10 +65,11 @@ func (p *releaseTest) checkRefusedOnAll(t *testing.T, since uint64, engine, word
 	}
 }
 
-// awaitBlocked waits until each of the hosts is waited for by words of its own.
+// awaitBlocked waits until a preflight check blocks the rollout on each host, with the text that
+// hosts maps it to.
 func (p *releaseTest) awaitBlocked(t *testing.T, hosts map[string]string) (out string) {
 	t.Helper()
-	p.awaitPublished(t, "it is blocked", func(r model.Report) error {
+	p.awaitPublished(t, "the rollout is blocked", func(r model.Report) error {
 		out = ""
 		for host, words := range hosts {
 			found := false
@@ -79,7 +80,7 @@ func (p *releaseTest) awaitBlocked(t *testing.T, hosts map[string]string) (out s
 				}
 			}
 			if !found {
-				return fmt.Errorf("no wait says that %s on %s: %+v", words, host, r.Decision.Waits)
+				return fmt.Errorf("no wait reports %s on %s: %+v", words, host, r.Decision.Waits)
 			}
 		}
 		return nil
@@ -87,8 +88,8 @@ func (p *releaseTest) awaitBlocked(t *testing.T, hosts map[string]string) (out s
 	return strings.TrimSuffix(out, "; ")
 }
 
-// checkRefusedOn asserts that a host refused to stage a release of the database by
-// some words.
+// checkRefusedOn checks that a host refused to stage a database release, with a reason that
+// contains words.
 func (p *packageTest) checkRefusedOn(t *testing.T, since uint64, host, words string) {
 	t.Helper()
 	r := p.currentReport(t)
@@ -103,9 +104,8 @@ func (p *packageTest) checkRefusedOn(t *testing.T, since uint64, host, words str
 	}
 }
 
-// refuseUntrustedDocuments is an api-server that serves what nobody signed, what a stranger
-// signed, and what was signed and in force before. The first two would have every
-// database restarted.
+// refuseUntrustedDocuments makes the api-server serve an unsigned desired state, one signed with an
+// untrusted key, and an older signed one. The first two would restart every database.
 func (p *packageTest) refuseUntrustedDocuments(t *testing.T, rec *harness.Recorder) {
 	p.run(t, "api", "cp /etc/ferryman/desired.json /etc/ferryman/older.json")
 	p.publish(t, p.version)
@@ -134,16 +134,16 @@ func (p *packageTest) refuseUntrustedDocuments(t *testing.T, rec *harness.Record
 	})
 }
 
-// waitForMissingVersion is a version that no source has, yet: it is waited for. One host has a
-// source more, which does not answer, and never will.
+// waitForMissingVersion publishes a version that no package repository offers yet, so the rollout
+// must wait. One host also has an unreachable repository.
 func (p *packageTest) waitForMissingVersion(t *testing.T, rec *harness.Recorder) {
 	last, was := p.awaitHealthy(t).State.LastStep, p.version
 	p.run(t, "n3", `echo 'deb [trusted=yes] http://127.0.0.1:9/ ./' >/etc/apt/sources.list.d/silent.list
 		echo 'Acquire::Retries "0";' >/etc/apt/apt.conf.d/silent`)
 	p.checkRefused(t, rec, func() string {
 		p.publish(t, absentRedis)
-		says := "no package repository of this host offers redis-server " + absentRedis
-		return p.awaitBlocked(t, map[string]string{"n1": says, "n2": says, "n3": says})
+		want := "no package repository of this host offers redis-server " + absentRedis
+		return p.awaitBlocked(t, map[string]string{"n1": want, "n2": want, "n3": want})
 	})
 	p.checkRefusedOnAll(t, last, "redis", "no package repository")
 	p.checkRefusedOn(t, last, "n3", "not all repositories could be refreshed")
@@ -153,9 +153,8 @@ func (p *packageTest) waitForMissingVersion(t *testing.T, rec *harness.Recorder)
 	}
 }
 
-// waitForBrokenPackageManagers are three hosts on which others left the package manager in
-// disorder. It is told before anything is touched, for as long as that lasts, and
-// is none of the release's faults.
+// waitForBrokenPackageManagers breaks the package manager differently on each host. The rollout
+// must report that and wait, without changing a host or quarantining the release.
 func (p *packageTest) waitForBrokenPackageManagers(t *testing.T, rec *harness.Recorder) {
 	broken := []struct{ breaks, says, mend string }{
 		{"dpkg -i half.deb", "partially installed packages: half;", "dpkg --purge half"},
@@ -181,7 +180,7 @@ func (p *packageTest) waitForBrokenPackageManagers(t *testing.T, rec *harness.Re
 	}
 }
 
-// breakPackageManager makes packages that cannot be installed as they should.
+// breakPackageManager builds packages that fail to install, and runs the command BREAKS.
 const breakPackageManager = `mkdir /srv/mess && cd /srv/mess
 	for p in half torn lacks; do
 		mkdir -p $p/DEBIAN
@@ -197,8 +196,8 @@ const breakPackageManager = `mkdir /srv/mess && cd /srv/mess
 	done
 	BREAKS || true`
 
-// refuseWrongChecksums are a release of the agent that is not what the document says, and
-// a package that is not what its source says, or that its source has lost.
+// refuseWrongChecksums publishes an agent tarball with a wrong checksum, and a package that does
+// not match its repository's index or is missing from it.
 func (p *packageTest) refuseWrongChecksums(t *testing.T, rec *harness.Recorder) {
 	p.offerPackages(t)
 	last := p.awaitHealthy(t).State.LastStep
@@ -218,9 +217,8 @@ func (p *packageTest) refuseWrongChecksums(t *testing.T, rec *harness.Recorder) 
 	p.checkRefusedOn(t, last, "n3", "cannot download redis-server "+otherRedis)
 }
 
-// downgrade waits for a host whose disk has no room, and goes on where there is
-// some: to an older release, which every host can install, and the primary's
-// database says could not load its data.
+// downgrade publishes an older Redis release. The rollout first waits for a host without disk
+// space, and is then blocked because that release cannot load the primary's data.
 func (p *packageTest) downgrade(t *testing.T, rec *harness.Recorder) {
 	primary := harness.PrimaryHost(p.awaitHealthy(t))
 	p.run(t, "n3", "mkdir -p /var/lib/ferryman-install/kept; mount -t tmpfs -o size=8m,mode=755 tmpfs /var/lib/ferryman-install/kept")
@@ -228,16 +226,16 @@ func (p *packageTest) downgrade(t *testing.T, rec *harness.Recorder) {
 	p.checkRefused(t, rec, func() string {
 		p.publish(t, oldRedis)
 		out := p.awaitBlocked(t, map[string]string{"n3": "not enough disk space: the file system of /var/lib/ferryman-install/kept has 8 MiB free"})
-		p.awaitPublished(t, "it is tried more often than what proves something", func(r model.Report) error {
+		p.awaitPublished(t, "staging is attempted more than three times", func(r model.Report) error {
 			if n := p.stageAttempts(r, last, "n3"); n <= 3 {
-				return fmt.Errorf("it was tried %d times", n)
+				return fmt.Errorf("%d attempts so far", n)
 			}
 			return nil
 		})
 		p.run(t, "n3", "umount /var/lib/ferryman-install/kept")
-		p.awaitPublished(t, "it is staged on n3", func(r model.Report) error {
+		p.awaitPublished(t, "the release is staged on n3", func(r model.Report) error {
 			if !slices.Contains(harness.StatusOf(t, r, "n3").Staged, packageOf(oldRedis).Digest()) {
-				return errors.New("it is not")
+				return errors.New("not yet")
 			}
 			return nil
 		})
@@ -247,7 +245,7 @@ func (p *packageTest) downgrade(t *testing.T, rec *harness.Recorder) {
 	p.awaitRollout(t, model.PartComplete)
 }
 
-// stageAttempts counts how often a host was to stage something.
+// stageAttempts counts a host's stage steps after the given step.
 func (p *packageTest) stageAttempts(r model.Report, since uint64, host string) (n int) {
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Op == model.OpStage && harness.NameOf(r, st.Node) == host {
@@ -257,13 +255,13 @@ func (p *packageTest) stageAttempts(r model.Report, since uint64, host string) (
 	return n
 }
 
-// waitForMissingUnits is a database's unit that is masked on one host, and misspelt on another:
-// both databases run, and would not come up again.
+// waitForMissingUnits masks the database's unit on one host and misspells its name on another. Both
+// databases are running, but could not restart, so the rollout must wait.
 func (p *packageTest) waitForMissingUnits(t *testing.T, rec *harness.Recorder) {
 	hosts := harness.Replicas(p.awaitHealthy(t))
 	masked, misspelt := hosts[0], hosts[1]
 	if out, err := p.try(misspelt, "sh", "-c", "sed 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(out, "redis-sever") {
-		t.Errorf("setup with a unit that is not there: got %v, %s", err, out)
+		t.Errorf("setup did not refuse a missing unit: got %v, %s", err, out)
 	}
 	p.repairUnits = func(t *testing.T) {
 		p.run(t, misspelt, "sed -i 's/redis-sever.service/redis-server.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
@@ -272,10 +270,10 @@ func (p *packageTest) waitForMissingUnits(t *testing.T, rec *harness.Recorder) {
 	p.checkRefused(t, rec, func() string {
 		p.run(t, misspelt, "sed -i 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
 		p.run(t, masked, "systemctl mask redis-server")
-		p.awaitWith(t, harness.Fast, "both agents see it", func(r model.Report) error {
+		p.awaitWith(t, harness.Fast, "both agents report the missing unit", func(r model.Report) error {
 			for _, h := range hosts {
-				if db, _ := harness.StatusOf(t, r, h).Service("db"); db.Unit.Missing == "" { // an agent that has just begun says nothing of it
-					return errors.New(h + " does not say so")
+				if db, _ := harness.StatusOf(t, r, h).Service("db"); db.Unit.Missing == "" { // empty until the restarted agent has checked
+					return errors.New(h + " does not report it")
 				}
 			}
 			return nil
@@ -286,21 +284,21 @@ func (p *packageTest) waitForMissingUnits(t *testing.T, rec *harness.Recorder) {
 	})
 }
 
-// rebootDuringRollout mends the units. The rollout goes on, and so it does when the first
-// host that it carries is restarted calmly in the middle.
+// rebootDuringRollout repairs the units, and reboots the first updated host. The rollout must
+// complete.
 func (p *packageTest) rebootDuringRollout(t *testing.T, rec *harness.Recorder) {
 	last := p.lastStep(t)
 	at := time.Now()
 	p.repairUnits(t)
 	var host string
-	before := p.awaitPublished(t, "a host is carried", func(r model.Report) error {
+	before := p.awaitPublished(t, "a node update starts its database", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
 			if st.ID > last && st.Op == model.OpStart && st.Rule == model.RuleUpgrade {
 				host = harness.NameOf(r, st.Node)
 				return nil
 			}
 		}
-		return errors.New("none is")
+		return errors.New("none so far")
 	})
 	_, away := p.reboot(t, before, host)
 	p.awaitRollout(t, model.PartComplete)
@@ -311,9 +309,9 @@ func (p *packageTest) rebootDuringRollout(t *testing.T, rec *harness.Recorder) {
 		}
 	}
 	if got, want := r.State.Primary.Epoch, before.State.Primary.Epoch+1; got != want {
-		t.Errorf("it is epoch %d, want %d: one switchover, for the primary's own restart\n%s", got, want, harness.EventLog(r))
+		t.Errorf("the epoch is %d, want %d: one switchover, for the primary's own restart\n%s", got, want, harness.EventLog(r))
 	}
-	t.Logf("%s was restarted while it was carried, and voted again after %s; the rolling restart took %s; the longest time without a write was %s", host, away,
+	t.Logf("%s was rebooted during its update, and was a voter again after %s; the rolling restart took %s; the longest time without a write was %s", host, away,
 		time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
 }
 

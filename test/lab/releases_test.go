@@ -14,18 +14,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// releaseTest is a lab whose hosts take no desired state that is not signed, and
-// whose databases are carried from release to release.
+// releaseTest is a Redis cluster for database upgrades that accepts only signed desired states.
 type releaseTest struct {
 	redisCluster
 	database   databaseUnit
 	generation uint64
 	restarts   int
-	agent      string // the entry of a release that all agents are to be, "" for what is installed
+	agent      string // the release entry of the desired agent; empty for the installed one
 }
 
-// setUpSigning has the api-server serve what publish signs, and returns what is on
-// each host then: with the key.
+// setUpSigning creates a signing key, calls publish, and starts the api-server. It returns the
+// files for each database host, including the public key.
 func (p *releaseTest) setUpSigning(t *testing.T, publish func()) map[string]string {
 	t.Helper()
 	server := maps.Clone(serverFiles)
@@ -44,8 +43,8 @@ func (p *releaseTest) setUpSigning(t *testing.T, publish func()) map[string]stri
 	return files
 }
 
-// signAndPublish signs a document that wants a version of the database, and has these
-// entries under releases.
+// signAndPublish signs and publishes a desired state with this database version and these entries
+// under releases.
 func (p *releaseTest) signAndPublish(t *testing.T, version, releases string) {
 	t.Helper()
 	p.generation++
@@ -66,12 +65,13 @@ releases:
 	p.run(t, "api", "cd /etc/ferryman && ferryman desired sign --key release desired.yaml >next.json && mv next.json desired.json")
 }
 
-// awaitPublished waits for something of the generation that was published last.
+// awaitPublished waits until the rollout is that of the last published generation and the report
+// satisfies f.
 func (p *releaseTest) awaitPublished(t *testing.T, what string, f harness.Condition) model.Report {
 	t.Helper()
 	return p.awaitWith(t, harness.Fast, what, func(r model.Report) error {
 		if r.State.Rollout == nil || r.State.Rollout.Generation != p.generation {
-			return fmt.Errorf("generation %d is not carried yet", p.generation)
+			return fmt.Errorf("the rollout of generation %d has not begun", p.generation)
 		}
 		return f(r)
 	})
@@ -89,7 +89,7 @@ type databaseUnit struct {
 	installedCommand string // prints what a host has installed
 }
 
-// agentStarts counts the steps by which agents started databases since one.
+// agentStarts counts each agent's finished start steps after the given step.
 func agentStarts(r model.Report, since uint64) map[string]int {
 	out := map[string]int{}
 	for _, st := range r.State.Ledger {
@@ -100,8 +100,8 @@ func agentStarts(r model.Report, since uint64) map[string]int {
 	return out
 }
 
-// expectStarts begins to count how often agents start databases. What it returns says
-// how often systemd must have done so by then.
+// expectStarts returns a function that computes how often systemd should have started each
+// database: the count so far, plus the agents' later start steps.
 func (p *releaseTest) expectStarts(t *testing.T) func() map[string]int {
 	t.Helper()
 	counted, last := p.database.startCounts(t), p.lastStep(t)
@@ -114,8 +114,8 @@ func (p *releaseTest) expectStarts(t *testing.T) func() map[string]int {
 	}
 }
 
-// installState is all that must stay as it is where nothing is touched: the
-// database's process, how often systemd started one, and what is installed.
+// installState returns what a refused rollout must not change on each host: the database process,
+// its number of starts, and the installed software.
 func (u databaseUnit) installState(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -125,7 +125,7 @@ func (u databaseUnit) installState(t *testing.T) map[string]string {
 	return out
 }
 
-// startCounts is how often systemd started each database.
+// startCounts returns how often systemd has started each database.
 func (u databaseUnit) startCounts(t *testing.T) map[string]int {
 	t.Helper()
 	out := map[string]int{}

@@ -23,8 +23,7 @@ func runScenarios(t *testing.T, scenarios ...scenario) {
 	}
 }
 
-// writeScenario is one of the scenes that follow each other on the same hosts, before the eyes
-// of the same client.
+// writeScenario is one of several subtests that share a cluster and a recorder.
 type writeScenario struct {
 	name string
 	run  func(*testing.T, *harness.Recorder)

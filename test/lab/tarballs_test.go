@@ -26,44 +26,43 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The releases that are offered as archives: two builds of Debian's, and some
-// that are made of the second.
+// The releases that are offered as tarballs: two Debian builds, and variants of the newer one.
 const (
 	olderBuild  = "7.0.15-1~deb12u7" // as scripts/redis-releases names them
 	newerBuild  = "7.0.15-1~deb12u10"
-	brokenBuild = "7.0.15-broken" // its program ends at once
-	largeBuild  = "7.0.15-wide"   // this, and the next, take much room, and are small on their way
+	brokenBuild = "7.0.15-broken" // its program exits at once
+	largeBuild  = "7.0.15-wide"   // this and the next are large only when unpacked
 	nextBuild   = "7.0.15-next"
 	lastBuild   = "7.0.15-last"
 )
 
-// sha256Hex is the digest of an archive.
+// sha256Hex returns the SHA-256 digest of raw in hexadecimal.
 func sha256Hex(raw []byte) string { return fmt.Sprintf("%x", sha256.Sum256(raw)) }
 
-// padding is what takes the room, in bytes of zero.
+// padding is the number of zero bytes that make a release large.
 const padding = 48 << 20
 
-// tarballTest is a lab whose hosts have no package of Redis, only the archives that
-// a server offers, and a unit of the person's own.
+// tarballTest is a cluster without a Redis package. Its hosts download tarballs, and run them in a
+// custom unit.
 type tarballTest struct {
 	releaseTest
 	server *tarballServer
 	offers map[string]model.Archive // by version
-	named  []string                 // versions that every document lists
+	named  []string                 // the versions that every desired state lists
 }
 
-// tarballServer serves archives, from among the clients of the lab.
+// tarballServer serves release tarballs on the lab's client address.
 type tarballServer struct {
 	address string
 	mu      sync.Mutex
 	files   map[string][]byte
 	stalls  map[string]*stalledDownload // by the host's address
-	resumed map[string]string           // what a host asked for that had a part of it already
+	resumed map[string]string           // the Range header of each host's resumed download
 }
 
-// stalledDownload is a host that gets half of what it asks for next.
+// stalledDownload is a download that stops halfway.
 type stalledDownload struct {
-	sent int // after which nothing comes
+	sent int // bytes sent before the stall
 	half chan struct{}
 	end  chan struct{}
 }
@@ -102,7 +101,7 @@ func (s *tarballServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	<-st.end
 }
 
-// stall has a host wait in the middle of its next download.
+// stall makes a host's next download hang after the given number of bytes.
 func (s *tarballServer) stall(t *testing.T, host string, after int) *stalledDownload {
 	st := &stalledDownload{sent: after, half: make(chan struct{}), end: make(chan struct{})}
 	t.Cleanup(func() { close(st.end) })
@@ -118,7 +117,7 @@ func (s *tarballServer) put(version string, raw []byte) {
 	s.files[sandbox.ArchiveName("redis", version)] = raw
 }
 
-// makeTarball is an archive of a release: of a program, and so many bytes of nothing.
+// makeTarball returns a release tarball with a program and padding zero bytes.
 func makeTarball(t *testing.T, version string, program []byte, padding int64) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -148,14 +147,14 @@ func makeTarball(t *testing.T, version string, program []byte, padding int64) []
 	return out.Bytes()
 }
 
-// buildTarballs puts all releases on the shelf.
+// buildTarballs puts all releases on the tarball server.
 func (p *tarballTest) buildTarballs(t *testing.T) {
 	t.Helper()
 	built := map[string][]byte{}
 	for _, v := range []string{olderBuild, newerBuild} {
 		raw, err := os.ReadFile(filepath.Join(os.Getenv(sandbox.ReleasesEnv), sandbox.ArchiveName("redis", v)))
 		if err != nil {
-			t.Fatalf("%s: scripts/redis-releases makes what it needs: %v", sandbox.ReleasesEnv, err)
+			t.Fatalf("%s must name a directory built by scripts/redis-releases: %v", sandbox.ReleasesEnv, err)
 		}
 		built[v] = raw
 	}
@@ -171,7 +170,7 @@ func (p *tarballTest) buildTarballs(t *testing.T) {
 	}
 }
 
-// extractServer is the server in an archive.
+// extractServer returns the redis-server program from a tarball.
 func extractServer(t *testing.T, archive []byte) []byte {
 	t.Helper()
 	zip, err := gzip.NewReader(bytes.NewReader(archive))
@@ -193,7 +192,7 @@ func extractServer(t *testing.T, archive []byte) []byte {
 	}
 }
 
-// releaseHome is where a host has its releases: one of them has another place for it.
+// releaseHome returns a host's database.home. One host does not use the default.
 func releaseHome(host string) string {
 	if host == labHosts[1] {
 		return "/srv/databases"
@@ -204,9 +203,8 @@ func releaseHome(host string) string {
 // releaseStore is the directory of the database's releases on a host.
 func releaseStore(host string) string { return releaseHome(host) + "/releases/redis" }
 
-// setUp does on each host what docs/upgrades/tarballs.md has a person do, without any
-// package of Redis. One host keeps releases in a place of its own; the unit of
-// another is shut in as Debian's is.
+// setUp prepares each host as docs/upgrades/tarballs.md describes. One host keeps its releases in a
+// custom directory, and the unit of another is sandboxed like Debian's.
 func (p *tarballTest) setUp(t *testing.T) {
 	t.Helper()
 	p.server = newTarballServer(t)
@@ -232,8 +230,8 @@ ExecPaths=/usr/lib /lib
 		systemctl daemon-reload`, files)
 }
 
-// publish signs a document that wants a version. The entry of each release that
-// was ever wanted stays.
+// publish signs and publishes a desired state with this version. It keeps the entries of all
+// earlier releases.
 func (p *tarballTest) publish(t *testing.T, version string) {
 	t.Helper()
 	if !slices.Contains(p.named, version) {
@@ -247,9 +245,8 @@ func (p *tarballTest) publish(t *testing.T, version string) {
 	p.signAndPublish(t, version, releases.String())
 }
 
-// checkInstalled asserts of each host that its current release is a version, that the
-// database runs it by its own word, and that systemd started it as often as the
-// agent did, and it alone.
+// checkInstalled checks on each host that this version is the current release, that the database
+// reports it, and that only the agent started the database.
 func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[string]int) {
 	t.Helper()
 	r := p.awaitHealthy(t)
@@ -260,7 +257,7 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 		}
 		dir := filepath.Join(releaseStore(h), releaseDir(t, h, version))
 		if got, err := os.Readlink(hostPath(h, filepath.Join(releaseStore(h), "current"))); err != nil || got != filepath.Base(dir) {
-			t.Errorf("%s: current leads to %q (%v), want %s", h, got, err, filepath.Base(dir))
+			t.Errorf("%s: current points to %q (%v), want %s", h, got, err, filepath.Base(dir))
 		}
 		exe := p.run(t, h, "readlink /proc/$(systemctl show --value --property=MainPID redis)/exe")
 		if want := dir + "/bin/redis-server"; exe != want {
@@ -272,7 +269,7 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 		build := p.run(t, h, dir+"/bin/redis-server --version | sed 's/.*build=//'")
 		for _, want := range []string{"redis_build_id:" + build + "\r", "executable:" + dir + "/bin/redis-server\r"} {
 			if !strings.Contains(out, want) {
-				t.Errorf("the database of %s (%v) does not say %q, but %s", h, err, want, out)
+				t.Errorf("INFO on %s (%v) lacks %q: %s", h, err, want, out)
 			}
 		}
 		if got := p.database.startCounts(t)[h]; starts != nil && got != starts[h] {
@@ -281,19 +278,18 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 	}
 }
 
-// releaseDir is the name of a release's directory on a host, which has to be
-// whole.
+// releaseDir returns the name of a release's directory on a host, which must be completely
+// unpacked.
 func releaseDir(t *testing.T, host, version string) string {
 	t.Helper()
 	create, err := filepath.Glob(hostPath(host, releaseStore(host)) + "/" + version + "-????????????/.complete")
 	if err != nil || len(create) != 1 {
-		t.Fatalf("%s has %v of %s (%v), want one whole directory", host, create, version, err)
+		t.Fatalf("%s has %v for version %s (%v), want one complete directory", host, create, version, err)
 	}
 	return filepath.Base(filepath.Dir(create[0]))
 }
 
-// checkCurrentLink tells what is wrong with the link to a host's current release, if there
-// is one: it leads to a directory that is not whole.
+// checkCurrentLink returns an error if a host's "current" link points to an incomplete release.
 func checkCurrentLink(host string) error {
 	current := hostPath(host, filepath.Join(releaseStore(host), "current"))
 	if _, err := os.Lstat(current); errors.Is(err, fs.ErrNotExist) {
@@ -302,13 +298,14 @@ func checkCurrentLink(host string) error {
 	for _, name := range []string{".complete", "release.json", "bin/redis-server"} {
 		if _, err := os.Stat(filepath.Join(current, name)); err != nil {
 			to, _ := os.Readlink(current)
-			return fmt.Errorf("current of %s leads to %s: %w", host, to, err)
+			return fmt.Errorf("current on %s points to %s: %w", host, to, err)
 		}
 	}
 	return nil
 }
 
-// watchLinks looks at the links all the time, until the test ends. Once there, they stay.
+// watchLinks checks until the test ends that each host's "current" link stays in place and points
+// to a complete release.
 func (p *tarballTest) watchLinks(t *testing.T) {
 	t.Helper()
 	stop, done := make(chan struct{}), make(chan struct{})
@@ -340,12 +337,12 @@ func (p *tarballTest) watchLinks(t *testing.T) {
 		for w := range wrong {
 			t.Error(w)
 		}
-		t.Logf("the links to what is current were looked at %d times", looks)
+		t.Logf("the links to the current release were checked %d times", looks)
 	})
 }
 
-// Three hosts without any package of a database are carried from one archive of
-// Redis to another and back, by a unit of the person's own.
+// Three hosts without a Redis package are upgraded and downgraded with tarballs, under a custom
+// unit.
 func TestRedisUpgradesFromTarballs(t *testing.T) {
 	s := newRedisCluster(t)
 	database := databaseUnit{cluster: s.labCluster, unit: "redis", installedCommand: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}
@@ -353,26 +350,25 @@ func TestRedisUpgradesFromTarballs(t *testing.T) {
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)
-	t.Logf("%d hosts with archives and signed documents are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
+	t.Logf("%d hosts with tarballs and signed desired states formed a cluster in %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
 	p.watchLinks(t)
 	rec := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	p.runWriteScenarios(t, rec, []writeScenario{
-		{"shut in", p.checkSandboxing},
-		{"an archive of other bytes", p.refuseWrongChecksum},
-		{"a disk without room", p.refuseWithoutDiskSpace},
+		{"the units are sandboxed", p.checkSandboxing},
+		{"a tarball with a wrong checksum", p.refuseWrongChecksum},
+		{"not enough disk space", p.refuseWithoutDiskSpace},
 		{"a release that does not start", p.rollBackBrokenRelease},
-		{"there and back", p.upgradeAndDowngrade},
-		{"a restart of the host", p.rebootReplicaHost},
-		{"a loss of power while a host fetches", p.losePowerDuringDownload},
-		{"a loss of power after the link moved", p.losePowerAfterSwitch},
-		{"a loss of power while a host unpacks", p.losePowerDuringUnpack},
-		{"what is old goes, and what runs stays", p.pruneOldReleases},
+		{"upgrade and downgrade", p.upgradeAndDowngrade},
+		{"a reboot", p.rebootReplicaHost},
+		{"power loss during a download", p.losePowerDuringDownload},
+		{"power loss after the link is switched", p.losePowerAfterSwitch},
+		{"power loss during unpacking", p.losePowerDuringUnpack},
+		{"old releases are removed unless in use", p.pruneOldReleases},
 	})
 }
 
-// checkSandboxing asserts of each host that agent and database run as the same user, who
-// is not root, and that both see a file system of which they can write next to
-// nothing.
+// checkSandboxing checks on each host that the agent and the database run as the same unprivileged
+// user, on a mostly read-only file system.
 func (p *tarballTest) checkSandboxing(t *testing.T, _ *harness.Recorder) {
 	for _, h := range labHosts {
 		for _, unit := range []string{"ferryman", "ferryman-guard", "redis"} {
@@ -383,7 +379,7 @@ func (p *tarballTest) checkSandboxing(t *testing.T, _ *harness.Recorder) {
 				}
 			}
 		}
-		seen := "/proc/$(systemctl show --value --property=MainPID redis)/root" // what the database sees
+		seen := "/proc/$(systemctl show --value --property=MainPID redis)/root" // the database's view of the file system
 		if out, err := p.try(h, "sh", "-c", "touch "+seen+releaseStore(h)+"/x"); err == nil || !strings.Contains(out, "Read-only") {
 			t.Errorf("the database of %s may write to its releases: %v %s", h, err, out)
 		}
@@ -391,7 +387,7 @@ func (p *tarballTest) checkSandboxing(t *testing.T, _ *harness.Recorder) {
 	p.checkInstalled(t, olderBuild, nil)
 }
 
-// refuseWrongChecksum is an archive that is not what was signed, though as long.
+// refuseWrongChecksum serves a tarball of the right size with one byte changed.
 func (p *tarballTest) refuseWrongChecksum(t *testing.T, rec *harness.Recorder) {
 	sound := p.server.files[sandbox.ArchiveName("redis", newerBuild)]
 	other := bytes.Clone(sound)
@@ -406,8 +402,8 @@ func (p *tarballTest) refuseWrongChecksum(t *testing.T, rec *harness.Recorder) {
 	p.server.put(newerBuild, sound)
 }
 
-// refuseWithoutDiskSpace is a host whose releases have a disk of their own, which a release that
-// is small on its way does not fit on. Another is wanted before there is room.
+// refuseWithoutDiskSpace publishes a release that does not fit on one host's disk when unpacked. It
+// withdraws the release before it frees the space.
 func (p *tarballTest) refuseWithoutDiskSpace(t *testing.T, rec *harness.Recorder) {
 	host := harness.Replicas(p.awaitHealthy(t))[0]
 	dir := releaseHome(host)
@@ -426,17 +422,17 @@ func (p *tarballTest) refuseWithoutDiskSpace(t *testing.T, rec *harness.Recorder
 	p.awaitHealthy(t)
 }
 
-// rollBackBrokenRelease is a release whose program ends at once. One host tries it.
+// rollBackBrokenRelease rolls out a release whose program exits at once. Only one host may try it.
 func (p *tarballTest) rollBackBrokenRelease(t *testing.T, rec *harness.Recorder) {
 	last := p.awaitHealthy(t).State.LastStep
 	started, at := p.expectStarts(t), time.Now()
 	p.publish(t, brokenBuild)
 	r := p.awaitRollout(t, model.PartReverted)
-	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
+	t.Logf("rolled back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
 	p.checkInstalled(t, olderBuild, started())
 	a := p.offers[brokenBuild]
 	if _, ok := p.awaitHealthy(t).State.Quarantined[model.Release{Archive: &a}.Digest()]; !ok {
-		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
+		t.Errorf("the release is not quarantined; got %v", r.State.Quarantined)
 	}
 	tried := map[string]bool{}
 	for _, st := range r.State.Ledger {
@@ -445,13 +441,13 @@ func (p *tarballTest) rollBackBrokenRelease(t *testing.T, rec *harness.Recorder)
 		}
 	}
 	if len(tried) != 1 {
-		t.Errorf("it was tried on %v, want on one host\n%s", tried, harness.EventLog(r))
+		t.Errorf("the release was tried on %v, want one host\n%s", tried, harness.EventLog(r))
 	}
 	t.Logf("the longest time without a write was %s", p.gapSince(rec, at))
 }
 
-// upgradeAndDowngrade carries all databases to the newer build, as its bytes are mended,
-// and back.
+// upgradeAndDowngrade upgrades all databases to the newer build, whose tarball is now intact, and
+// downgrades them again.
 func (p *tarballTest) upgradeAndDowngrade(t *testing.T, rec *harness.Recorder) {
 	for _, v := range []string{newerBuild, olderBuild} {
 		p.awaitHealthy(t)
@@ -482,8 +478,8 @@ func (p *tarballTest) upgradeAndDowngrade(t *testing.T, rec *harness.Recorder) {
 	}
 }
 
-// lift takes a release out of quarantine. It is wanted already: lifted before that,
-// it would have the rollout that failed begin anew.
+// lift takes a release out of quarantine. Publish the release first, or the failed rollout would
+// start again.
 func (p *tarballTest) lift(t *testing.T, version string) {
 	t.Helper()
 	p.ferryman(t, "n1", "rollout lift redis/"+version)
@@ -498,8 +494,8 @@ func (p *tarballTest) invocations(t *testing.T) map[string]string {
 	return out
 }
 
-// powerCycleHost takes the power from a host, at a moment that is there now, and gives
-// it back. What is current is whole before and after.
+// powerCycleHost cuts a host's power and boots it again. Its "current" link must point to a
+// complete release.
 func (p *tarballTest) powerCycleHost(t *testing.T, host string) {
 	t.Helper()
 	p.lab(t, "kill", host)
@@ -509,15 +505,15 @@ func (p *tarballTest) powerCycleHost(t *testing.T, host string) {
 	p.lab(t, "start", host)
 }
 
-// losePowerDuringDownload has the power of a host fail when it has half of an archive.
-// It goes on with the other half. There is room for that release now.
+// losePowerDuringDownload cuts a host's power halfway through a download, which must be resumed
+// after the reboot.
 func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorder) {
 	host := harness.Replicas(p.awaitHealthy(t))[0]
 	started, at := p.expectStarts(t), time.Now()
 	a := p.offers[largeBuild]
 	half := p.server.stall(t, host, int(a.Size/2))
 	p.publish(t, largeBuild)
-	harness.Fast.Until(t, host+" has half of it", func() error {
+	harness.Fast.Until(t, host+" has downloaded half of the tarball", func() error {
 		info, err := os.Stat(hostPath(host, filepath.Join(releaseHome(host), "downloads", a.SHA256+".part")))
 		if err == nil && info.Size() != int64(half.sent) {
 			err = fmt.Errorf("it has %d bytes", info.Size())
@@ -530,23 +526,23 @@ func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorde
 	resumed := p.server.resumed["10.77.0.1"+strings.TrimPrefix(host, "n")]
 	p.server.mu.Unlock()
 	if want := fmt.Sprintf("bytes=%d-", half.sent); resumed != want {
-		t.Errorf("%s asked for %q when it was back, want %q", host, resumed, want)
+		t.Errorf("%s requested range %q after its reboot, want %q", host, resumed, want)
 	}
 	p.checkAfterPowerLoss(t, rec, host, largeBuild, started(), at)
 }
 
 func (p *tarballTest) checkAfterPowerLoss(t *testing.T, rec *harness.Recorder, host, version string, starts map[string]int, at time.Time) {
 	t.Helper()
-	starts[host] = p.database.startCounts(t)[host] // its journal is that of one boot
-	t.Logf("%s took %s, with a loss of power on %s in its middle; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), host, p.gapSince(rec, at))
+	starts[host] = p.database.startCounts(t)[host] // its journal covers only the current boot
+	t.Logf("%s took %s, including a power loss on %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), host, p.gapSince(rec, at))
 	p.checkInstalled(t, version, starts)
 	if left, err := filepath.Glob(hostPath(host, releaseStore(host)) + "/.tmp-*"); err != nil || len(left) > 0 {
 		t.Errorf("%s: left behind: %v %v", host, left, err)
 	}
 }
 
-// suspendAgentWhen stops the agent of a host as soon as something is true, in Perl, and
-// returns what waits for that.
+// suspendAgentWhen suspends a host's agent as soon as a Perl expression is true. It returns a
+// function that waits for that.
 func (p *tarballTest) suspendAgentWhen(t *testing.T, host, what string) (wait func()) {
 	t.Helper()
 	agent := p.run(t, host, "systemctl show --value --property=MainPID ferryman")
@@ -560,7 +556,7 @@ func (p *tarballTest) suspendAgentWhen(t *testing.T, host, what string) (wait fu
 		out, err := p.try(host, "perl", "-e", "alarm 120; open F, '>', '/run/looks'; until ("+what+") { select(undef, undef, undef, 0.0003) } kill STOP => "+agent)
 		done <- result{out, err}
 	}()
-	harness.Fast.Until(t, "somebody looks on "+host, func() error { return os.Remove(looks) })
+	harness.Fast.Until(t, "the watcher has started on "+host, func() error { return os.Remove(looks) })
 	return func() {
 		t.Helper()
 		if r := <-done; r.err != nil {
@@ -569,8 +565,7 @@ func (p *tarballTest) suspendAgentWhen(t *testing.T, host, what string) (wait fu
 	}
 }
 
-// losePowerAfterSwitch has the power of a host fail when the link to what is current
-// was moved, and nothing more.
+// losePowerAfterSwitch cuts a host's power right after its "current" link has changed.
 func (p *tarballTest) losePowerAfterSwitch(t *testing.T, rec *harness.Recorder) {
 	host := harness.Replicas(p.awaitHealthy(t))[0]
 	started, at := p.expectStarts(t), time.Now()
@@ -579,14 +574,14 @@ func (p *tarballTest) losePowerAfterSwitch(t *testing.T, rec *harness.Recorder) 
 	p.publish(t, newerBuild)
 	wait()
 	if state, err := p.try(host, "systemctl", "is-active", "redis"); err == nil {
-		t.Errorf("the database of %s is %s already: the power did not fail where it should", host, state)
+		t.Errorf("the database on %s is already %s: the agent was suspended too late", host, state)
 	}
 	p.powerCycleHost(t, host)
 	p.awaitRollout(t, model.PartComplete)
 	p.checkAfterPowerLoss(t, rec, host, newerBuild, started(), at)
 }
 
-// losePowerDuringUnpack has the power of a host fail when a release is half unpacked.
+// losePowerDuringUnpack cuts a host's power while a release is half unpacked.
 func (p *tarballTest) losePowerDuringUnpack(t *testing.T, rec *harness.Recorder) {
 	host := harness.Replicas(p.awaitHealthy(t))[0]
 	started, at := p.expectStarts(t), time.Now()
@@ -599,7 +594,7 @@ func (p *tarballTest) losePowerDuringUnpack(t *testing.T, rec *harness.Recorder)
 		t.Fatalf("%s: half unpacked: %v, %v", host, half, err)
 	}
 	if info, err := os.Stat(half[0]); err != nil || info.Size() >= padding {
-		t.Errorf("%s: it was unpacked when the power failed: %v, %v", host, info, err)
+		t.Errorf("%s: the release was fully unpacked before the power loss: %v, %v", host, info, err)
 	}
 	if err := checkCurrentLink(host); err != nil {
 		t.Error(err)
@@ -609,8 +604,8 @@ func (p *tarballTest) losePowerDuringUnpack(t *testing.T, rec *harness.Recorder)
 	p.checkAfterPowerLoss(t, rec, host, nextBuild, started(), at)
 }
 
-// pruneOldReleases has a release remain on one host that is neither current nor the one
-// before, only because a process runs from it.
+// pruneOldReleases checks that old releases are removed, except one from which a process is still
+// running.
 func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 	host := harness.Replicas(p.awaitHealthy(t))[0]
 	dir := filepath.Join(releaseStore(host), releaseDir(t, host, largeBuild))
@@ -633,7 +628,7 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 			t.Errorf("%s has the releases %v, want %v", h, got, want)
 		}
 		if got, err := os.Readlink(hostPath(h, filepath.Join(releaseStore(h), "previous"))); err != nil || !strings.HasPrefix(got, nextBuild) {
-			t.Errorf("%s: the way back leads to %q, %v", h, got, err)
+			t.Errorf("%s: previous points to %q, %v", h, got, err)
 		}
 	}
 	if exe := p.run(t, host, "readlink /proc/$(systemctl show --value --property=MainPID stray)/exe"); exe != dir+"/bin/redis-server" {
@@ -642,13 +637,13 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 	p.run(t, host, "systemctl stop stray")
 }
 
-// rebootReplicaHost restarts a host calmly: not the one that tried what does not start, whose
-// database would rest before its next start.
+// rebootReplicaHost reboots the replica with the fewest starts. The one that tried the broken
+// release would back off before its next start.
 func (p *tarballTest) rebootReplicaHost(t *testing.T, _ *harness.Recorder) {
 	before := p.awaitHealthy(t)
 	started := p.database.startCounts(t)
 	host := slices.MinFunc(harness.Replicas(before), func(a, b string) int { return started[a] - started[b] })
 	_, away := p.reboot(t, before, host)
-	t.Logf("%s voted again after %s", host, away)
+	t.Logf("%s was a voter again after %s", host, away)
 	p.checkInstalled(t, olderBuild, nil)
 }

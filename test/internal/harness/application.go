@@ -34,7 +34,7 @@ type Application struct {
 
 	mu     sync.Mutex
 	wrote  []time.Time
-	Errors map[string]int // what came in the place of an answer, since it was asked last
+	Errors map[string]int // counts by message, since the last Reset
 }
 
 // Record records the result of a write; failed is empty if the write succeeded.
@@ -93,7 +93,7 @@ func AwaitWrites(t *testing.T, what string, began time.Time, all []*Application)
 	for _, a := range all {
 		Fast.Until(t, a.Name+" writes", func() error {
 			if n, _, errs := a.Since(now); n < 20 {
-				return fmt.Errorf("%d times since; it was told: %s", n, errs)
+				return fmt.Errorf("%d writes so far; errors: %s", n, errs)
 			}
 			return nil
 		})

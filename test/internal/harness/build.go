@@ -12,7 +12,7 @@ import (
 	"ferryman/agent/state"
 )
 
-// BuildAgent builds the agent as it is released, as that version.
+// BuildAgent builds the agent like a release with this version, and returns its path.
 func BuildAgent(t testing.TB, version string, flags ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "ferryman")
@@ -24,8 +24,8 @@ func BuildAgent(t testing.TB, version string, flags ...string) string {
 	return path
 }
 
-// NewerFormat has a build understand a newer format of the replicated state, as
-// the next release may.
+// NewerFormat returns a build flag that increments the supported state format, as a future release
+// may.
 func NewerFormat(t testing.TB) (flag string) {
 	t.Helper()
 	const file, format = "agent/state/command.go", "const Format uint32 = "
@@ -40,7 +40,7 @@ func NewerFormat(t testing.TB) (flag string) {
 	return Overlay(t, map[string]string{file: strings.Replace(string(source), now, fmt.Sprint(format, state.Format+1), 1)})
 }
 
-// Overlay has a build take these files instead of the repository's.
+// Overlay returns a build flag that substitutes these contents for files of the repository.
 func Overlay(t testing.TB, files map[string]string) (flag string) {
 	t.Helper()
 	dir, replace := t.TempDir(), map[string]string{}

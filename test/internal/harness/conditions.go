@@ -82,11 +82,11 @@ func Idle(doc model.Document, version string) Condition {
 			return err
 		}
 		if r.State.Switchover != nil {
-			return errors.New("a switchover is under way")
+			return errors.New("a switchover is in progress")
 		}
 		for id, m := range r.State.Members {
 			if !r.View.Nodes[id].CaughtUp || m.Want != model.WantActive {
-				return fmt.Errorf("%s has not caught up, or is wanted %s", m.Name, m.Want)
+				return fmt.Errorf("%s has not caught up, or its desired status is %s", m.Name, m.Want)
 			}
 		}
 		for _, st := range r.State.Ledger {
@@ -98,7 +98,8 @@ func Idle(doc model.Document, version string) Condition {
 	}
 }
 
-// FailoverArmed extends quiet: automatic failover is active with this lease and number of copies.
+// FailoverArmed extends idle: automatic failover must be active with this lease and number of
+// synchronous replicas, and the Raft leader must not be on the primary's node.
 func FailoverArmed(idle Condition, length model.Duration, copies int) Condition {
 	return func(r model.Report) error {
 		if err := idle(r); err != nil {
@@ -107,28 +108,29 @@ func FailoverArmed(idle Condition, length model.Duration, copies int) Condition 
 		p := r.State.Primary
 		switch {
 		case r.State.Failover != nil:
-			return errors.New("a failover is under way")
+			return errors.New("a failover is in progress")
 		case p.Lease == nil || !p.Lease.Enforced:
-			return errors.New("failover is not automatic in force")
+			return errors.New("automatic failover is not active")
 		case p.Lease.Length != length:
 			return fmt.Errorf("the lease is %s", p.Lease.Length)
 		case p.SyncReplicas != copies:
-			return fmt.Errorf("%d others hold each write, not %d", p.SyncReplicas, copies)
+			return fmt.Errorf("there are %d synchronous replicas, want %d", p.SyncReplicas, copies)
 		case p.History == "":
-			return errors.New("it is not known what the primary began")
+			return errors.New("the primary's timeline or replication ID has not been recorded")
 		case r.View.Self == p.Node:
-			return errors.New("the Raft leader is beside the primary")
+			return errors.New("the Raft leader is on the primary's node")
 		}
-		for id := range r.State.Members { // Redis begins another with its first replica, which is committed a moment later
+		for id := range r.State.Members { // Redis changes its replication ID when the first replica connects
 			if h := r.View.Nodes[id].Status.Services[0].Instance.History; h != p.History {
-				return fmt.Errorf("%s is of history %s, and %s is committed", r.State.Members[id].Name, h, p.History)
+				return fmt.Errorf("%s has timeline or replication ID %s, but %s is recorded", r.State.Members[id].Name, h, p.History)
 			}
 		}
 		return nil
 	}
 }
 
-// FailoverReady extends watching: no longer lease from an earlier period can delay a failover.
+// FailoverReady extends armed: any earlier, longer lease must have expired, so that a failover
+// would not be delayed.
 func FailoverReady(armed Condition) Condition {
 	return func(r model.Report) error {
 		err := armed(r)

@@ -11,7 +11,7 @@ func Exists(path string) bool {
 	return err == nil
 }
 
-// PatroniEnv names what scripts/patroni-newer made.
+// PatroniEnv names the variable with the directory that scripts/patroni-newer has built.
 const PatroniEnv = "FERRYMAN_PATRONI"
 
 // isLong reports whether to add slow cases and more repetitions (scripts/lab/test --long).

@@ -18,9 +18,9 @@ type ReadFunc func(keys []string) (map[string]string, error)
 // Impact is the write downtime and data loss that one event caused.
 type Impact struct {
 	Writes  int
-	Gap     time.Duration // the longest between two writes that were not lost
-	From    time.Time     // when that began
-	Slowest time.Duration // of those
+	Gap     time.Duration // the longest time between two surviving writes
+	From    time.Time     // the start of that gap
+	Slowest time.Duration // the highest latency of a surviving write
 	Lost    []Write
 }
 

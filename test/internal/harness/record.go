@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// Attempt is one write that a client of one instance tried, under a key of its
-// own.
+// Attempt is one attempt to write a unique key to one instance.
 type Attempt struct {
 	Instance       string
 	Key            string
@@ -16,36 +15,34 @@ type Attempt struct {
 	Outcome        Outcome
 }
 
-// Outcome is what the client knows of its write.
+// Outcome is what the client knows about a write.
 type Outcome int
 
 const (
 	Refused      Outcome = iota // nothing was written
-	Unknown                     // it may have been written, or be written yet
-	Accepted                    // the instance has it; no promise was made
-	Acknowledged                // the promise of the database's replication holds for it
+	Unknown                     // it may have been written, or may still be
+	Accepted                    // the instance has it, but maybe no replica does
+	Acknowledged                // it is replicated as the configuration guarantees
 )
 
 func (a Attempt) Succeeded() bool { return a.Outcome == Accepted || a.Outcome == Acknowledged }
 
-// Epoch is what is committed of one primary. It lasts until the next epoch is
-// committed.
+// Epoch is the committed term of one primary. It lasts until the next epoch is committed.
 type Epoch struct {
 	epoch    uint64
 	instance string
 	from     time.Time
 }
 
-// EpochViolations returns the writes that an instance took without being the primary,
-// or after another one had begun to take writes. Every write must find an epoch
-// of its instance: one that was committed before the write was answered, and
-// whose successor was committed after it was sent; and no earlier one than any
-// write that was over before it was sent. The first that is possible is the best:
-// it leaves most to the others. Which epoch each one found is returned, too,
-// as its index among the reigns; -1 is none.
+// EpochViolations describes each write that an instance accepted while it was not the primary, or
+// after a later primary had accepted one. found holds the index in epochs of each write, or -1.
 //
-// All times are of one host. A wall clock that jumps makes it report too much,
-// never too little.
+// A write belongs to an epoch of its instance that began before the write was answered and ended
+// after it was sent. That epoch must not precede the epoch of any write that finished before this
+// one was sent. The earliest such epoch is chosen, because it constrains later writes least.
+//
+// All times come from one host. A jump of the wall clock can cause false reports, but cannot hide a
+// violation.
 func EpochViolations(writes []Attempt, epochs []Epoch) (found []int, problems []string) {
 	for i := 1; i < len(epochs); i++ {
 		if epochs[i].epoch != epochs[i-1].epoch+1 {
@@ -61,7 +58,7 @@ func EpochViolations(writes []Attempt, epochs []Epoch) (found []int, problems []
 	}
 	slices.SortFunc(bySent, func(a, b int) int { return writes[a].Sent.Compare(writes[b].Sent) })
 	slices.SortFunc(byAnswer, func(a, b int) int { return writes[a].Answered.Compare(writes[b].Answered) })
-	floor, last := 0, -1 // the least epoch that is left, and the write that made it so
+	floor, last := 0, -1 // the earliest possible epoch, and the write that set it
 	for _, i := range bySent {
 		w := writes[i]
 		for len(byAnswer) > 0 && writes[byAnswer[0]].Answered.Before(w.Sent) {
@@ -83,7 +80,7 @@ func EpochViolations(writes []Attempt, epochs []Epoch) (found []int, problems []
 	return found, problems
 }
 
-// covers tells whether the write can be one of this reign.
+// covers reports whether the write can belong to this epoch.
 func (r Epoch) covers(w Attempt, later []Epoch) bool {
 	return r.instance == w.Instance && !w.Answered.Before(r.from) && (len(later) == 0 || !w.Sent.After(later[0].from))
 }
@@ -113,8 +110,8 @@ func MissingWrites(writes []Attempt, of Outcome, held map[string]string) (lost [
 
 func ValueOf(key string) string { return "value of " + key }
 
-// Gap is the longest time between from and to in which no write was
-// acknowledged, or with it accepted.
+// Gap returns the longest time between from and to without a write whose outcome was least or
+// better.
 func Gap(writes []Attempt, least Outcome, from, to time.Time) (longest time.Duration) {
 	answers := []time.Time{from}
 	for _, w := range writes {
@@ -129,8 +126,8 @@ func Gap(writes []Attempt, least Outcome, from, to time.Time) (longest time.Dura
 	return longest
 }
 
-// LostBytes is what the lost writes weigh in each epoch: the bytes of the
-// commands as the primary passes them on to its replicas.
+// LostBytes returns the size of the lost writes in each epoch, in bytes of Redis's replication
+// stream.
 func LostBytes(writes []Attempt, found []int, epochs []Epoch, lost []Attempt) map[uint64]int {
 	epochOfKey := map[string]uint64{}
 	for i, w := range writes {
@@ -146,7 +143,7 @@ func LostBytes(writes []Attempt, found []int, epochs []Epoch, lost []Attempt) ma
 	return out
 }
 
-// Median of what was measured; zero of nothing.
+// Median returns the median, or the zero value for an empty slice.
 func Median[T cmp.Ordered](all []T) (m T) {
 	if all = slices.Sorted(slices.Values(all)); len(all) > 0 {
 		m = all[len(all)/2]

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// parseHistory reads a hand-made record: "A 10-20" is a write that A took between
-// these milliseconds, "A 10-20 refused" one that it did not, and "A@1 5" says
-// that epoch 1 is A's from 5 on.
+// parseHistory parses lines such as "A 10-20" (A accepted a write between these milliseconds), "A
+// 10-20 refused", and "A@1 5" (A is the primary of epoch 1 from 5 ms on).
 func parseHistory(t *testing.T, lines ...string) (writes []Attempt, epochs []Epoch) {
 	t.Helper()
 	zero := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -40,25 +39,25 @@ func TestCheckerDetectsSplitBrain(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		record []string
-		want   int // problems
+		want   int // the number of violations
 	}{
 		{"one primary", []string{"A@1 0", "A 10-20", "A 20-30", "A 25-40"}, 0},
 		{"a failover", []string{"A@1 0", "B@2 100", "A 10-20", "A 80-95", "B 90-130", "B 130-140"}, 0},
 		{"sent before the end of an epoch and answered long after", []string{"A@1 0", "B@2 100", "A 90-200", "B 120-130"}, 0},
-		{"a second one while the first goes on", []string{"A@1 0", "A 10-20", "B 30-40", "A 50-60"}, 1},
-		{"the old one takes a write after the new epoch", []string{"A@1 0", "B@2 100", "A 10-20", "A 101-120"}, 1},
-		{"the old one takes a write before the new epoch, and after its successor did", []string{"A@1 0", "B@2 100", "B 90-100", "A 99-101", "A 100-101"}, 0},
-		{"the new one takes a write before its epoch", []string{"A@1 0", "B@2 100", "B 80-99", "B 110-120"}, 1},
-		{"there and back", []string{"A@1 0", "B@2 100", "A@3 200", "A 10-20", "B 110-120", "A 210-220"}, 0},
-		{"the old one in the middle of there and back", []string{"A@1 0", "B@2 100", "A@3 200", "A 10-20", "B 110-120", "A 130-140", "B 150-160", "A 210-220"}, 1},
-		{"the old one at the very end, when it is about to come back", []string{"A@1 0", "B@2 100", "A@3 200", "A 190-201", "B 195-200"}, 0},
-		{"a write of the new epoch, and after it one of the epoch before", []string{"A@1 0", "B@2 100", "A@3 200", "A 190-201", "B 202-203"}, 1},
-		{"two at a time in one epoch, each in between the other's", []string{"A@1 0", "A 10-11", "B 12-13", "A 14-15", "B 16-17", "A 18-19"}, 2},
-		{"no member at all", []string{"A@1 0", "C 10-20"}, 1},
-		{"refused is not taken", []string{"A@1 0", "A 10-20", "B 30-40 refused", "B 30-40 unknown", "A 50-60"}, 0},
-		{"taken without a promise is taken", []string{"A@1 0", "A 10-20", "B 30-40 accepted", "A 50-60"}, 1},
-		{"an epoch of which nothing is known", []string{"A@1 0", "B@3 100", "A 10-20", "B 110-120"}, 1},
-		{"nothing is committed", []string{"A 10-20"}, 1},
+		{"a second primary beside the first", []string{"A@1 0", "A 10-20", "B 30-40", "A 50-60"}, 1},
+		{"the old primary accepts a write in the new epoch", []string{"A@1 0", "B@2 100", "A 10-20", "A 101-120"}, 1},
+		{"writes of both primaries overlap the change of epoch", []string{"A@1 0", "B@2 100", "B 90-100", "A 99-101", "A 100-101"}, 0},
+		{"the new primary accepts a write before its epoch", []string{"A@1 0", "B@2 100", "B 80-99", "B 110-120"}, 1},
+		{"failover and failback", []string{"A@1 0", "B@2 100", "A@3 200", "A 10-20", "B 110-120", "A 210-220"}, 0},
+		{"the old primary accepts a write between failover and failback", []string{"A@1 0", "B@2 100", "A@3 200", "A 10-20", "B 110-120", "A 130-140", "B 150-160", "A 210-220"}, 1},
+		{"a write overlaps the failback", []string{"A@1 0", "B@2 100", "A@3 200", "A 190-201", "B 195-200"}, 0},
+		{"a write of the previous epoch follows one of the new epoch", []string{"A@1 0", "B@2 100", "A@3 200", "A 190-201", "B 202-203"}, 1},
+		{"two instances alternate within one epoch", []string{"A@1 0", "A 10-11", "B 12-13", "A 14-15", "B 16-17", "A 18-19"}, 2},
+		{"a write on an instance that is never the primary", []string{"A@1 0", "C 10-20"}, 1},
+		{"refused and indeterminate writes do not count", []string{"A@1 0", "A 10-20", "B 30-40 refused", "B 30-40 unknown", "A 50-60"}, 0},
+		{"unreplicated writes count", []string{"A@1 0", "A 10-20", "B 30-40 accepted", "A 50-60"}, 1},
+		{"an epoch is missing from the record", []string{"A@1 0", "B@3 100", "A 10-20", "B 110-120"}, 1},
+		{"no epoch is committed", []string{"A 10-20"}, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -66,7 +65,7 @@ func TestCheckerDetectsSplitBrain(t *testing.T) {
 			if _, got := EpochViolations(writes, epochs); len(got) != c.want {
 				t.Errorf("got %d problems, want %d: %q", len(got), c.want, got)
 			}
-			slices.Reverse(writes) // in whichever order the clients wrote it down
+			slices.Reverse(writes) // the order of recording must not matter
 			if _, got := EpochViolations(writes, epochs); len(got) != c.want {
 				t.Errorf("in another order: got %d problems, want %d: %q", len(got), c.want, got)
 			}
@@ -82,12 +81,12 @@ func TestCheckerDetectsLostWrites(t *testing.T) {
 		held[w.Key] = ValueOf(w.Key)
 	}
 	if lost := MissingWrites(writes, Acknowledged, held); len(lost) > 0 {
-		t.Errorf("of what is all there %v is missing", lost)
+		t.Errorf("all writes are present, but %v are reported as missing", lost)
 	}
 	delete(held, "key-2")
-	delete(held, "key-4")           // nobody knows
+	delete(held, "key-4")           // its outcome is unknown
 	delete(held, "key-5")           // was refused
-	held["key-6"] = "another value" // as bad as none
+	held["key-6"] = "another value" // a wrong value counts as lost
 	delete(held, "key-7")
 	keys := func(all []Attempt) (out []string) {
 		for _, w := range all {

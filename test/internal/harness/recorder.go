@@ -15,47 +15,45 @@ import (
 	"ferryman/model"
 )
 
-// Recorder is a client that writes to every instance all the time, whoever the
-// primary is, so that a second one would be found out. Each instance has a
-// goroutine and a connection of its own; new addresses come from the report.
+// Recorder writes continuously to every instance, not only to the primary, so that it detects split
+// brain. Each instance has its own goroutines and connections. New addresses come from the report.
 type Recorder struct {
 	report ReportSource
-	Name   string // of its keys
+	Name   string // the prefix of its keys
 	open   func(addr string) Putter
-	Least  Outcome // what counts as a write that was answered well
+	Least  Outcome // the lowest outcome that counts as success
 	load   Load
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
 	Mu     sync.Mutex
 	writes []Attempt
-	addrs  map[model.NodeID]string // of all that ever were members
+	addrs  map[model.NodeID]string // of all current and former members
 	Began  map[string]bool         // instances that are written to
 	epochs map[uint64]Epoch
 	first  uint64    // the first epoch seen; the events of earlier ones may have been collapsed
-	last   time.Time // when a write was answered well last
+	last   time.Time // the time of the last successful write
 }
 
-// Putter writes to one instance, by one goroutine. At is when the instance
-// answered that it has the write, where that is not the end of it.
+// Putter writes to one instance, and is used by one goroutine. at is when the instance accepted the
+// write, which may precede the confirmation by a replica.
 type Putter interface {
 	Put(ctx context.Context, key, value string) (o Outcome, at time.Time)
 	Close()
 }
 
-// The pace of a client of one instance. A write that was taken is followed by
-// the next almost at once; without any pause refusals alone would keep the two
-// cores busy that the cluster needs as well.
+// The default pace of each writer. Without a pause, refused writes alone would use up the CPU that
+// the cluster needs.
 const (
 	WriteInterval = time.Millisecond
 	WriteTimeout  = time.Second // for one write
 )
 
-// Load is how hard a client works.
+// Load sets the rate of a Recorder.
 type Load struct {
-	Writers  int           // for each instance
-	Interval time.Duration // between two writes of one of them
-	Reports  time.Duration // between two questions for what is committed
+	Writers  int           // per instance
+	Interval time.Duration // between two writes of one writer
+	Reports  time.Duration // between two requests for the cluster's report
 }
 
 // StartRecorder starts writing to every instance that the reports list, until the test ends.
@@ -83,7 +81,7 @@ func (rec *Recorder) Stop() {
 	rec.work.Wait()
 }
 
-// watch takes in what is committed, until ctx ends.
+// watch polls the cluster's report until ctx is done.
 func (rec *Recorder) watch(ctx context.Context) {
 	ticker := time.NewTicker(rec.load.Reports)
 	defer ticker.Stop()
@@ -100,7 +98,7 @@ func (rec *Recorder) watch(ctx context.Context) {
 	}
 }
 
-// startWriters writes to those instances to which nobody does yet.
+// startWriters starts writing to the instances that have no writer yet.
 func (rec *Recorder) startWriters(ctx context.Context) {
 	rec.Mu.Lock()
 	defer rec.Mu.Unlock()
@@ -114,8 +112,8 @@ func (rec *Recorder) startWriters(ctx context.Context) {
 	}
 }
 
-// observe learns of new instances, and of new primaries: those that came and went
-// between two reports are in the events.
+// observe records new instances and new primaries. Events reveal the epochs that began and ended
+// between two reports.
 func (rec *Recorder) observe(r model.Report) {
 	rec.Mu.Lock()
 	defer rec.Mu.Unlock()
@@ -135,7 +133,7 @@ func (rec *Recorder) observe(r model.Report) {
 	}
 }
 
-// epochOf reads the event of a new primary; zero for any other.
+// epochOf returns the epoch that an event announces, or zero.
 func epochOf(ev model.Event) (epoch uint64) {
 	if ev.Code == model.EventPrimaryChosen || ev.Code == model.EventPrimaryChosenWithLoss {
 		return ev.Epoch
@@ -182,7 +180,7 @@ func (rec *Recorder) WroteSince(at time.Time) error {
 	rec.Mu.Lock()
 	defer rec.Mu.Unlock()
 	if !rec.last.After(at) {
-		return fmt.Errorf("no write was answered well for %s", time.Since(rec.last).Round(time.Millisecond))
+		return fmt.Errorf("no write has succeeded for %s", time.Since(rec.last).Round(time.Millisecond))
 	}
 	return nil
 }
@@ -191,7 +189,7 @@ func (rec *Recorder) WroteSince(at time.Time) error {
 func (rec *Recorder) AwaitWrite(t *testing.T) {
 	t.Helper()
 	now := time.Now()
-	Fast.Until(t, "writes go on", func() error { return rec.WroteSince(now) })
+	Fast.Until(t, "writes succeed again", func() error { return rec.WroteSince(now) })
 }
 
 // Written returns the writes so far.
@@ -229,7 +227,7 @@ func (rec *Recorder) CheckEpochs(t *testing.T) {
 	}
 }
 
-// logLastWrites shows, after a failure, how each instance answered last.
+// logLastWrites logs the last few writes to each instance.
 func (rec *Recorder) logLastWrites(t *testing.T) {
 	writes := rec.Written()
 	last := map[string][]Attempt{}
@@ -239,7 +237,7 @@ func (rec *Recorder) logLastWrites(t *testing.T) {
 	}
 	for instance, of := range last {
 		for _, w := range of {
-			t.Logf("%s: %s was sent %s, and %d after %s", instance, w.Key, w.Sent.Format("15:04:05.000"), w.Outcome, w.Answered.Sub(w.Sent))
+			t.Logf("%s: %s was sent at %s, and had outcome %d after %s", instance, w.Key, w.Sent.Format("15:04:05.000"), w.Outcome, w.Answered.Sub(w.Sent))
 		}
 	}
 }
@@ -261,7 +259,7 @@ func (rec *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (l
 	writes, epochs := rec.Record(t)
 	held := rec.ReadBack(t, eng, r)
 	lostPromised, lostTaken = MissingWrites(writes, Acknowledged, held), MissingWrites(writes, Accepted, held)
-	t.Logf("%s; %d epochs; of the acknowledged %d are lost, of the others accepted %d", CountOutcomes(writes), len(epochs), len(lostPromised), len(lostTaken))
+	t.Logf("%s; %d epochs; lost writes: %d acknowledged, %d only accepted", CountOutcomes(writes), len(epochs), len(lostPromised), len(lostTaken))
 	for _, w := range lostPromised[:min(5, len(lostPromised))] {
 		t.Errorf("%s was acknowledged by %s at %s, and is lost", w.Key, w.Instance, w.Answered.Format("15:04:05.000000"))
 	}
@@ -271,7 +269,7 @@ func (rec *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (l
 	return lostPromised, lostTaken
 }
 
-// ReadBack reads every write that was taken from the primary.
+// ReadBack reads the keys of all successful writes from the primary.
 func (rec *Recorder) ReadBack(t *testing.T, eng sandbox.Engine, r model.Report) map[string]string {
 	t.Helper()
 	writes := rec.Written()
@@ -291,13 +289,12 @@ func (rec *Recorder) ReadBack(t *testing.T, eng sandbox.Engine, r model.Report) 
 	return held
 }
 
-// Gap is the longest time since an instant without a write that was answered
-// well.
+// Gap returns the longest time without a successful write since from.
 func (rec *Recorder) Gap(from time.Time) time.Duration {
 	return Gap(rec.Written(), rec.Least, from, time.Now())
 }
 
-// AwaitFirstWrite is like AwaitWrite, but polls less often.
+// AwaitFirstWrite waits until at least one write has succeeded.
 func (rec *Recorder) AwaitFirstWrite(t *testing.T) {
 	t.Helper()
 	Slow.Until(t, "writes begin", func() error { return rec.WroteSince(time.Time{}) })

@@ -17,45 +17,38 @@ func RedisClient(addr string) *goredis.Client {
 	return goredis.NewClient(&goredis.Options{Addr: addr, Protocol: 2, DisableIdentity: true, MaxRetries: -1, PoolSize: 4, ReadTimeout: time.Second})
 }
 
-// SentinelTimings are what a Sentinel and its servers are set to.
+// SentinelTimings configure Redis Sentinel and its servers.
 type SentinelTimings struct {
 	name              string
 	DownAfter         time.Duration
 	FailoverTimeout   time.Duration
-	MinReplicas       int // to write, and the greatest lag of one that counts, in seconds; 0 is Redis's default
+	MinReplicas       int // min-replicas-to-write; the next is min-replicas-max-lag; 0 is the default
 	MinReplicasMaxLag int
 }
 
-// What is compared. A primary that is cut off goes on writing for its clients
-// unless it is told to stop without replicas: what it takes from then on is lost.
-// Lowest is one second: a replica reports once a second, and Redis counts whole
-// ones, so that it stops within three seconds after the cut (a report just
-// before it, a lag of less than two seconds by its own clock, a look once a
-// second).
+// The Sentinel configurations to compare with. A partitioned primary keeps accepting writes, which
+// are then lost, unless min-replicas-to-write stops it. With the lowest lag limit of one second, it
+// stops within three seconds, because Redis reports, measures and checks the lag in whole seconds.
 //
-//   - default: as sentinel.conf and redis.conf are shipped. Nothing stops it.
-//   - fast: it stops, and Sentinel calls it down after one second without an
-//     answer, the pace of its own pings. For up to two seconds there can be two
-//     that take writes.
-//   - safe: it is called down only after those three seconds, so that it has
-//     stopped before another is made. That is what safe means here, by clocks as
-//     a lease is; what it took within them is lost all the same.
+// SentinelDefault is the shipped configuration, in which nothing stops the primary. SentinelFast
+// declares the primary down after one second, so two servers can accept writes for up to two
+// seconds. SentinelSafe waits three seconds, so the old primary stops before another is promoted;
+// its last writes are still lost.
 //
-// failover-timeout has no part in a failover that goes well. It says when one
-// that failed, as after a vote without a majority, is tried again: after twice as
-// long. A promoted replica is asked whether it is one once a second, within the
-// same time, so that it has to be several seconds.
+// failover-timeout does not affect a successful failover. A failed one is retried after twice that
+// time. It must be several seconds, because Sentinel checks the promoted replica only once a
+// second.
 var (
 	SentinelDefault = SentinelTimings{name: "default", DownAfter: 30 * time.Second, FailoverTimeout: 180 * time.Second}
 	SentinelFast    = SentinelTimings{name: "fast", DownAfter: time.Second, FailoverTimeout: 5 * time.Second, MinReplicas: 1, MinReplicasMaxLag: 1}
 	SentinelSafe    = SentinelTimings{name: "safe", DownAfter: 3 * time.Second, FailoverTimeout: 5 * time.Second, MinReplicas: 1, MinReplicasMaxLag: 1}
 )
 
-// RedisMap makes a map of Redis's list of names and values.
+// RedisMap converts a Redis reply of alternating names and values into a map.
 func RedisMap(answer any, err error) (map[string]string, error) {
 	list, ok := answer.([]any)
 	if err == nil && (!ok || len(list)%2 != 0) {
-		err = fmt.Errorf("%v is no list of pairs", answer)
+		err = fmt.Errorf("%v is not a list of pairs", answer)
 	}
 	if err != nil {
 		return nil, err
@@ -67,7 +60,7 @@ func RedisMap(answer any, err error) (map[string]string, error) {
 	return m, nil
 }
 
-// AuthRedis is Redis on a network, which takes no connection without a password.
+// AuthRedis is a Redis engine that requires a password, as it must outside loopback.
 type AuthRedis struct{ sandbox.Engine }
 
 const Password = "of a test"
@@ -80,8 +73,8 @@ func (AuthRedis) Read(ctx context.Context, addr string, keys []string) (map[stri
 	return redis.Read(ctx, addr, "", Password, keys)
 }
 
-// AuthRedisPutter writes to one Redis. A write is acknowledged once a replica has
-// it, and accepted before: Redis takes it either way.
+// AuthRedisPutter writes to one Redis server. A write is accepted when SET succeeds, and
+// acknowledged once a replica has it.
 type AuthRedisPutter struct{ Client *goredis.Client }
 
 func OpenAuthRedis(addr string) Putter {
@@ -90,12 +83,12 @@ func OpenAuthRedis(addr string) Putter {
 
 func (p AuthRedisPutter) Close() { p.Client.Close() }
 
-// replicaWait is how long a client waits for a replica to have its write: less
-// than a lease, so that it writes on while the primary is cut off.
+// replicaWait is how long WAIT may block. It is shorter than a lease, so that the client keeps
+// writing to a partitioned primary.
 const replicaWait = 100 * time.Millisecond
 
 func (p AuthRedisPutter) Put(ctx context.Context, key, value string) (Outcome, time.Time) {
-	conn := p.Client.Conn() // WAIT speaks of the writes of its own connection
+	conn := p.Client.Conn() // WAIT covers only its own connection's writes
 	defer conn.Close()
 	err := conn.Set(ctx, key, value, 0).Err()
 	at := time.Now()

@@ -48,7 +48,7 @@ func StatusOf(t *testing.T, r model.Report, name string) model.NodeStatus {
 	t.Helper()
 	m, ok := r.State.Member(name)
 	if !ok {
-		t.Fatalf("%s is no member", name)
+		t.Fatalf("%s is not a member", name)
 	}
 	return r.View.Nodes[m.ID].Status
 }
@@ -58,7 +58,7 @@ func StartID(t *testing.T, r model.Report, name string) string {
 	t.Helper()
 	services := StatusOf(t, r, name).Services
 	if len(services) != 1 || services[0].Unit.StartID == "" {
-		t.Fatalf("%s reports %+v, not one service that runs", name, services)
+		t.Fatalf("%s reports %+v, want one running service", name, services)
 	}
 	return services[0].Unit.StartID
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Series are the measurements of one thing.
+// Series holds repeated measurements of one duration.
 type Series []time.Duration
 
 func (s Series) At(q float64) time.Duration {
@@ -16,8 +16,8 @@ func (s Series) At(q float64) time.Duration {
 	return s[int(q*float64(len(s)-1)+0.5)]
 }
 
-// Report reports the best, the median and the worst, in milliseconds: on a machine
-// that does other things as well, the best says most about the program.
+// Report reports the minimum, median and maximum in milliseconds. On a busy machine, the minimum is
+// the most telling.
 func (s Series) Report(b *testing.B, what string) {
 	b.Helper()
 	if len(s) == 0 {

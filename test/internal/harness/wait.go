@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-// Wait says how long and how often to poll. System tests do all their polling through it.
+// Wait says how long and how often to poll.
 type Wait struct{ Timeout, Interval time.Duration }
 
 var (
