@@ -15,8 +15,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// version is set by the linker.
-var version = "0.1.0-dev"
+// version ends in -pre except in a release. packaging/version reads this line, and packaging/build
+// overrides the value through the linker.
+var version = "0.5.0-pre"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
