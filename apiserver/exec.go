@@ -115,7 +115,7 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 	if o.Name != "" {
 		args = append(args, o.Name)
 	}
-	var stdout, stderr tail
+	stdout, stderr := child.Tail{Limit: maxOutput}, child.Tail{Limit: 1000}
 	command := child.Command(ctx, child.Options{Group: true, WaitDelay: time.Second}, e.Program, args...)
 	command.Stdin, command.Stdout, command.Stderr = bytes.NewReader(input), &stdout, &stderr
 	command.Env = []string{}
@@ -133,29 +133,12 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 	case ctx.Err() != nil:
 		return "", fmt.Errorf("%s: killed: %w", what, ctx.Err())
 	case err != nil && !errors.Is(err, exec.ErrWaitDelay):
-		if text := strings.TrimSpace(strings.ToValidUTF8(stderr.last(1000), "?")); text != "" {
+		if text := strings.TrimSpace(strings.ToValidUTF8(stderr.String(), "?")); text != "" {
 			return "", fmt.Errorf("%s: %w: %s", what, err, text)
 		}
 		return "", fmt.Errorf("%s: %w", what, err)
-	case stdout.cut:
+	case stdout.Truncated():
 		return "", fmt.Errorf("%s: %w: its output exceeds %d bytes", what, source.ErrTooLarge, maxOutput)
 	}
-	return string(stdout.text), nil
+	return stdout.String(), nil
 }
-
-// tail keeps the end of what is written to it.
-type tail struct {
-	text []byte
-	cut  bool // something was dropped
-}
-
-func (t *tail) Write(p []byte) (int, error) {
-	begin := max(0, len(p)-maxOutput)
-	t.text, t.cut = append(t.text, p[begin:]...), t.cut || begin > 0
-	if over := len(t.text) - maxOutput; over > 0 {
-		t.text, t.cut = append(t.text[:0], t.text[over:]...), true
-	}
-	return len(p), nil
-}
-
-func (t *tail) last(n int) string { return string(t.text[max(0, len(t.text)-n):]) }

@@ -1,12 +1,10 @@
 package conformance
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"os"
 	"path/filepath"
-	"sync"
 	"syscall"
 	"time"
 
@@ -29,7 +27,7 @@ type node struct {
 
 	process *child.Cmd
 	ended   chan struct{}
-	output  *tail
+	output  *child.Tail
 }
 
 // newNodes returns n running instances without data.
@@ -122,7 +120,7 @@ func (n *node) launch(t T) {
 	if n.with != nil {
 		command = n.with(command)
 	}
-	n.output = &tail{}
+	n.output = &child.Tail{}
 	n.process = child.Tool(context.Background(), 0, command.Exec[0], command.Exec[1:]...)
 	n.process.Env, n.process.Dir = command.Env, command.Dir
 	n.process.Stdout, n.process.Stderr = n.output, n.output
@@ -295,25 +293,4 @@ func (n *node) expectValue(t T, key, want string) {
 		t.Errorf("read of key %s from %s: got value %q (found: %t, error: %v); want %q", key, n.cfg.Address,
 			got, found, err, want)
 	}
-}
-
-// tail keeps the end of a process's output.
-type tail struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (w *tail) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.b.Len() > 32<<10 {
-		w.b.Next(16 << 10)
-	}
-	return w.b.Write(p)
-}
-
-func (w *tail) String() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.b.String()
 }

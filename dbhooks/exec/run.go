@@ -46,9 +46,9 @@ var ErrOutput = errors.New("invalid output")
 // there is one.
 func Run(ctx context.Context, program, argument string, env []string, input []byte) ([]byte, error) {
 	var out limitedBuffer
-	var reason tail
+	reason := child.Tail{Limit: maxReason}
 	err := run(ctx, program, []string{argument}, env, input, &out, &reason)
-	if err = explain(ctx, err, out.over, reason.String()); err != nil {
+	if err = explain(ctx, err, out.over, printable(&reason)); err != nil {
 		return nil, fmt.Errorf("%s %s: %w", program, argument, err)
 	}
 	return out.b.Bytes(), nil
@@ -57,17 +57,17 @@ func Run(ctx context.Context, program, argument string, env []string, input []by
 // Tell is like Run for a program whose output is meant for people. It returns the last 4 KiB of
 // standard output and standard error combined.
 func Tell(ctx context.Context, program string, arguments, env []string, input []byte) (said string, err error) {
-	var both tail
+	both := child.Tail{Limit: maxReason}
 	err = run(ctx, program, arguments, env, input, &both, &both)
 	if err != nil && ctx.Err() != nil {
-		err = fmt.Errorf("killed: %w; last output: %s", context.Cause(ctx), cmp.Or(both.String(), "nothing"))
+		err = fmt.Errorf("killed: %w; last output: %s", context.Cause(ctx), cmp.Or(printable(&both), "nothing"))
 	} else {
-		err = explain(ctx, err, false, both.String())
+		err = explain(ctx, err, false, printable(&both))
 	}
 	if err != nil {
 		err = fmt.Errorf("%s: %w", program, err) // the arguments may hold a password
 	}
-	return both.String(), err
+	return printable(&both), err
 }
 
 // run runs the program and kills its process group before returning.
@@ -131,15 +131,4 @@ func (w *limitedBuffer) Write(p []byte) (int, error) {
 	return w.b.Write(p)
 }
 
-// tail keeps the last maxReason bytes written to it.
-type tail struct{ b []byte }
-
-func (w *tail) Write(p []byte) (int, error) {
-	w.b = append(w.b, p...)
-	if over := len(w.b) - maxReason; over > 0 {
-		w.b = append(w.b[:0], w.b[over:]...)
-	}
-	return len(p), nil
-}
-
-func (w *tail) String() string { return strings.TrimSpace(strings.ToValidUTF8(string(w.b), "?")) }
+func printable(t *child.Tail) string { return strings.TrimSpace(strings.ToValidUTF8(t.String(), "?")) }

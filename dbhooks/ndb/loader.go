@@ -17,6 +17,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -139,7 +140,7 @@ func (l loader) restore(ctx context.Context, task string, p backupPart, args ...
 	// That table describes the SQL nodes of the backup's time, not the present ones.
 	args = append(args, "--exclude-tables=mysql."+sqlobjects.TableName)
 	args = append(args, fmt.Sprint("--nodeid=", p.node), fmt.Sprint("--backupid=", p.backup), "--backup-path="+p.dir)
-	if err := l.run(ctx, &tail{}, "ndb_restore", args...); err != nil {
+	if err := l.run(ctx, &child.Tail{}, "ndb_restore", args...); err != nil {
 		return fmt.Errorf("%s: %w", task, err)
 	}
 	return nil
@@ -218,7 +219,7 @@ func (l loader) drop(ctx context.Context, b backupFiles, d dictionary) error {
 	for database, tables := range names {
 		for batch := range slices.Chunk(tables, 100) {
 			l.job.Report(model.Work{What: "is dropping the partly loaded table " + database + "." + batch[0]})
-			if err := l.run(ctx, &tail{}, "ndb_drop_table", append([]string{"--database=" + database, "--"}, batch...)...); err != nil {
+			if err := l.run(ctx, &child.Tail{}, "ndb_drop_table", append([]string{"--database=" + database, "--"}, batch...)...); err != nil {
 				return err
 			}
 		}

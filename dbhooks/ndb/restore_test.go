@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -147,7 +148,7 @@ func FuzzDictionaryListsEveryTable(f *testing.F) {
 func TestBackupIsSentAtALimitedRate(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var out tail
+		var out child.Tail
 		w, began := &pacedWriter{ctx: t.Context(), to: &out, rate: 1 << 20}, time.Now()
 		for range 320 {
 			_, err := w.Write(make([]byte, 32<<10))

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -32,7 +31,7 @@ type output interface {
 }
 
 func runTo(ctx context.Context, out output, program string, args ...string) error {
-	var stderr tail
+	var stderr child.Tail
 	cmd := utilityCommand(ctx, program, args...)
 	cmd.Stdout, cmd.Stderr = out, &stderr
 	err := cmd.StartExpendable()
@@ -52,19 +51,6 @@ func utilityCommand(ctx context.Context, program string, args ...string) *child.
 	cmd.Env = environment()
 	return cmd
 }
-
-// tail is an output that keeps only the last few kilobytes.
-type tail struct{ text []byte }
-
-func (t *tail) Write(p []byte) (int, error) {
-	const keep = 8 << 10
-	if t.text = append(t.text, p...); len(t.text) > 2*keep {
-		t.text = slices.Clone(t.text[len(t.text)-keep:])
-	}
-	return len(p), nil
-}
-
-func (t *tail) String() string { return string(t.text) }
 
 func environment() []string {
 	return dbhooks.InheritEnvironment(os.Environ(), []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"})

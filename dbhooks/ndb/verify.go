@@ -15,6 +15,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/host/child"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -140,7 +141,7 @@ func (s *scratchCluster) launch(ctx context.Context, dir string, names []string,
 	if err != nil {
 		return err
 	}
-	out := &tail{}
+	out := &child.Tail{}
 	cmd := utilityCommand(ctx, program, append([]string{"--no-defaults"}, args...)...)
 	cmd.Args[0] = "ferryman-verify-" + names[0] // so that isServer does not take it for the real one
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, out, out

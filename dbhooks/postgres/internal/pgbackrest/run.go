@@ -54,7 +54,7 @@ func (t *Tool) command(ctx context.Context, args ...string) *child.Cmd {
 
 // run runs a command and copies its standard output to out, which may be nil.
 func (t *Tool) run(ctx context.Context, out io.Writer, name string, args ...string) error {
-	var messages tail
+	var messages child.Tail
 	cmd := t.command(ctx, append([]string{name}, args...)...)
 	cmd.Stdout, cmd.Stderr = out, &messages
 	if err := cmd.Start(); err != nil {
@@ -63,10 +63,10 @@ func (t *Tool) run(ctx context.Context, out io.Writer, name string, args ...stri
 	if t.Started != nil && (name == "backup" || name == "restore" || name == "expire") {
 		t.Started(cmd.Process.Pid)
 	}
-	return describeExit(ctx, name, cmd.Wait(), messages.text)
+	return describeExit(ctx, name, cmd.Wait(), &messages)
 }
 
-func describeExit(ctx context.Context, name string, err error, messages []byte) error {
+func describeExit(ctx context.Context, name string, err error, messages *child.Tail) error {
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	switch {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay):
@@ -74,7 +74,7 @@ func describeExit(ctx context.Context, name string, err error, messages []byte) 
 	case ctx.Err() != nil:
 		return fmt.Errorf("pgbackrest %s was interrupted: %w", name, context.Cause(ctx))
 	case exited && exit.ExitCode() > 0:
-		return &Error{name, exit.ExitCode(), Summarize(string(messages))}
+		return &Error{name, exit.ExitCode(), Summarize(messages.String())}
 	}
 	return fmt.Errorf("pgbackrest %s: %w", name, err)
 }
@@ -85,16 +85,6 @@ func notInstalled(err error) error {
 			"database host", model.ErrInvalid)
 	}
 	return err
-}
-
-// tail keeps the end of a process's messages.
-type tail struct{ text []byte }
-
-func (t *tail) Write(p []byte) (int, error) {
-	const limit = 32 << 10
-	t.text = append(t.text, p...)
-	t.text = t.text[max(0, len(t.text)-limit):]
-	return len(p), nil
 }
 
 var (
@@ -216,15 +206,15 @@ func (t *Tool) backup(ctx context.Context, full bool, args ...string) (label str
 	if full {
 		kind = "--type=full"
 	}
-	var log tail
+	var log child.Tail
 	if err := t.run(ctx, &log, "backup", append(args, kind, "--log-level-console=info")...); err != nil {
 		return "", err
 	}
-	m := regexp.MustCompile(`new backup label = (\S+)`).FindSubmatch(log.text)
+	m := regexp.MustCompile(`new backup label = (\S+)`).FindStringSubmatch(log.String())
 	if m == nil {
 		return "", errors.New("pgbackrest backup succeeded, but did not print the backup's label")
 	}
-	return string(m[1]), nil
+	return m[1], nil
 }
 
 // Restore copies a backup into the empty directory Server.Data, and each tablespace into the

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"ferryman/internal/host/child"
 )
 
 // A backup of a standby needs pgBackRest processes on the primary's host, which pgBackRest starts
@@ -127,7 +129,7 @@ func (t *Tool) Serve(ctx context.Context, stream io.ReadWriter) error {
 	if m == nil {
 		return errors.Join(errors.New("the backup connection from another node does not begin with a valid header"), err)
 	}
-	var messages tail
+	var messages child.Tail
 	cmd := t.command(ctx, "--process="+m[1], "--exec-id="+m[2], "--remote-type=pg", "backup:remote")
 	cmd.Stdout, cmd.Stderr = stream, &messages
 	stdin, err := cmd.StdinPipe()
@@ -141,5 +143,5 @@ func (t *Tool) Serve(ctx context.Context, stream io.ReadWriter) error {
 		_, _ = io.Copy(stdin, in) // the process exits at the end of its input
 		stdin.Close()
 	}()
-	return describeExit(ctx, "backup:remote", cmd.Wait(), messages.text)
+	return describeExit(ctx, "backup:remote", cmd.Wait(), &messages)
 }
