@@ -1,14 +1,10 @@
 package demodb
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/model"
 )
 
@@ -25,18 +21,8 @@ type Release struct {
 // without faults.
 func ReadRelease(home string) (Release, error) {
 	r := Release{Version: DefaultVersion}
-	path := filepath.Join(home, "release.json")
-	raw, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return r, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(raw, &r)
-	}
-	if err != nil {
-		return r, fmt.Errorf("read the release %s: %w", path, err)
-	}
-	return r, nil
+	err := files.ReadJSON(filepath.Join(home, "release.json"), &r)
+	return r, err
 }
 
 // WriteArchive makes the release archive at path, see dbhooks.WriteRelease. The executable is a

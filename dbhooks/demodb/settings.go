@@ -2,14 +2,12 @@ package demodb
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"strconv"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 )
 
 // Settings are the parameters of a demodb, kept in its data directory.
@@ -51,17 +49,8 @@ func (s Settings) With(parameters map[string]string) (Settings, error) {
 
 // load reads the settings in a data directory, with s as the defaults.
 func (s Settings) load(dir string) (Settings, error) {
-	raw, err := os.ReadFile(filepath.Join(dir, "settings.json"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return s, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(raw, &s)
-	}
-	if err != nil {
-		return s, fmt.Errorf("cannot read settings.json in %s: %w", dir, err)
-	}
-	return s, nil
+	err := files.ReadJSON(filepath.Join(dir, "settings.json"), &s)
+	return s, err
 }
 
 func (s Settings) save(dir string) error {

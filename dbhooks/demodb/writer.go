@@ -3,10 +3,9 @@ package demodb
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
-	"ferryman/internal/wait"
+	"ferryman/dbhooks/internal/keywriter"
 )
 
 // Writer writes to the current primary. It is not safe for concurrent use.
@@ -37,39 +36,20 @@ const attemptTimeout = time.Second
 // Put retries a write until an instance acknowledges it, and returns that instance's address. The
 // write may be applied more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no server addresses are known")
-	for {
-		for _, addr := range w.order() {
-			attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-			err := w.client(addr).Put(attempt, key, value)
-			cancel()
-			if err == nil {
-				w.primary = addr
-				return addr, nil
-			}
-			if ctx.Err() != nil {
-				return "", fmt.Errorf("write %s: %w; last: %w", key, ctx.Err(), last)
-			}
-			last = err
+	return keywriter.Put(ctx, key, &w.primary, w.addrs, func(addr string) error {
+		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
+		err := w.client(addr).Put(attempt, key, value)
+		switch not, redirected := errors.AsType[*NotPrimaryError](err); {
+		case err == nil:
+			w.primary = addr
+		case redirected && not.Primary != addr:
+			w.primary = not.Primary
+		default:
 			w.primary = ""
-			var not *NotPrimaryError
-			if errors.As(err, &not) && not.Primary != "" && not.Primary != addr {
-				w.primary = not.Primary
-			}
 		}
-		if !wait.Sleep(ctx, 2*time.Millisecond) {
-			return "", fmt.Errorf("write %s: %w; last: %w", key, ctx.Err(), last)
-		}
-	}
-}
-
-// order returns the addresses to try: the presumed primary, then all instances.
-func (w *Writer) order() []string {
-	all := w.addrs()
-	if w.primary == "" {
-		return all
-	}
-	return append([]string{w.primary}, all...)
+		return err
+	})
 }
 
 func (w *Writer) client(addr string) *Client {

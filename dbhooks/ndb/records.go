@@ -1,7 +1,6 @@
 package ndb
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,14 +11,14 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/model"
 )
 
 // The engine's files in the data directory.
 const (
-	settingsFile = "ferryman-parameters.json"
+	settingsFile = files.ParametersName
 	launchFile   = "ferryman-launch.json"
 	optionFile   = "ferryman.cnf" // also identifies the process, which names it in its arguments
 )
@@ -52,19 +51,7 @@ type launch struct {
 }
 
 // readRecord leaves v unchanged if the file does not exist.
-func (s *service) readRecord(name string, v any) error {
-	raw, err := os.ReadFile(s.path(name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = json.Unmarshal(raw, v)
-	}
-	if err != nil {
-		return fmt.Errorf("cannot read %s: %w", s.path(name), err)
-	}
-	return nil
-}
+func (s *service) readRecord(name string, v any) error { return files.ReadJSON(s.path(name), v) }
 
 func (s *service) writeRecord(name string, v any) error {
 	raw, err := json.Marshal(v)
@@ -76,13 +63,7 @@ func (s *service) writeRecord(name string, v any) error {
 
 // writeFile replaces a file in the data directory, unless it is unchanged.
 func (s *service) writeFile(name string, content []byte) error {
-	if old, err := os.ReadFile(s.path(name)); err == nil && bytes.Equal(old, content) {
-		return nil
-	}
-	if err := os.MkdirAll(s.cfg.Dir, 0o700); err != nil {
-		return err
-	}
-	return dbhooks.WriteFile(s.path(name), content, 0o600)
+	return files.Ensure(s.path(name), content, 0o600)
 }
 
 func exists(path string) bool {

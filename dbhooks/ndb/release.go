@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"debug/elf"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,6 +15,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 )
 
 // hostDirs hold the programs of OS packages. They are not in the PATH of every user.
@@ -134,11 +134,8 @@ func (s *service) releaseVersion(ctx context.Context, home string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	var about struct{ Version string }
-	if raw, err := os.ReadFile(filepath.Join(releaseRoot(home), "release.json")); home != "" && err == nil {
-		if json.Unmarshal(raw, &about) == nil && about.Version != "" {
-			return about.Version, nil
-		}
+	if version := files.ReleaseVersion(releaseRoot(home)); home != "" && version != "" {
+		return version, nil
 	}
 	if s.role == RoleREST || s.role == RoleSQL && home != "" {
 		if other, err := s.tool(home, "ndb_mgmd"); err == nil {

@@ -11,9 +11,9 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/control"
-	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/engines/handback"
@@ -68,7 +68,7 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
-	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, datadir.ParametersName}
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName}
 }
 
 // checkRoleToKeep refuses a role that must not become permanent.
@@ -119,15 +119,15 @@ func unitStarts(command, program, data, config string) bool {
 		dir := filepath.Join("/etc/postgresql", m[1], m[2])
 		mode, _ := os.ReadFile(filepath.Join(dir, "start.conf")) // the default is auto
 		return config == filepath.Join(dir, "postgresql.conf") && !startDisabled.Match(mode) &&
-			fsutil.SameFile(program, filepath.Join("/usr/lib/postgresql", m[1], "bin/postgres"))
+			files.Same(program, filepath.Join("/usr/lib/postgresql", m[1], "bin/postgres"))
 	}
 	args := strings.Fields(command)
 	if len(args) != 3 || args[1] != "-D" || config != filepath.Join(data, "postgresql.conf") ||
-		handback.IsPurged(args[2]) || !fsutil.SameFile(args[0], program) {
+		handback.IsPurged(args[2]) || !files.Same(args[0], program) {
 		return false
 	}
 	// Setup has made sure that PGDATA in the unit is the data directory.
-	return slices.Contains([]string{"${PGDATA}", "$PGDATA"}, args[2]) || fsutil.SameFile(args[2], data)
+	return slices.Contains([]string{"${PGDATA}", "$PGDATA"}, args[2]) || files.Same(args[2], data)
 }
 
 var _ handback.Engine = (*Engine)(nil)

@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -127,7 +128,7 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &found)
 	}
-	if err == nil && !fsutil.SameFile(found.Data, data) {
+	if err == nil && !files.Same(found.Data, data) {
 		err = fmt.Errorf("port %d belongs to the server in %s", s.port, found.Data)
 	}
 	isRemote := func(host string) bool {

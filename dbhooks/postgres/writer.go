@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/keywriter"
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
@@ -36,13 +37,9 @@ func (w *Writer) Close() error {
 	return nil
 }
 
-const (
-	// try is how long a write may take on one server before the next is tried. With synchronous
-	// replication, a primary without standbys blocks its clients.
-	try = 500 * time.Millisecond
-	// between is the pause after a write has failed on every server.
-	between = 2 * time.Millisecond
-)
+// try is how long a write may take on one server before the next is tried. With synchronous
+// replication, a primary without standbys blocks its clients.
+const try = 500 * time.Millisecond
 
 // table is the table that stores the Writer's keys.
 const table = "public.ferryman_demo"
@@ -50,29 +47,13 @@ const table = "public.ferryman_demo"
 // Put retries a write until a server acknowledges it, and returns that server's address. The write
 // may be executed more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no server address is known")
-	ticker := time.NewTicker(between)
-	defer ticker.Stop()
-	for {
-		addrs := w.addrs()
-		if w.primary != "" {
-			addrs = append([]string{w.primary}, addrs...)
+	return keywriter.Put(ctx, key, &w.primary, w.addrs, func(addr string) error {
+		err := w.put(ctx, addr, key, value)
+		if err != nil {
+			w.Close()
 		}
-		for _, addr := range addrs {
-			err := w.put(ctx, addr, key, value)
-			if err == nil {
-				return addr, nil
-			}
-			if w.Close(); ctx.Err() == nil {
-				last = fmt.Errorf("%s: %w", addr, err)
-			}
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return "", fmt.Errorf("write %s: %w; last error: %w", key, ctx.Err(), last)
-		}
-	}
+		return err
+	})
 }
 
 func (w *Writer) put(ctx context.Context, addr, key, value string) error {

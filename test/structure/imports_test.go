@@ -47,9 +47,11 @@ var folders = []struct {
 	{"internal/backupstore", []string{"model"}},
 
 	{"dbhooks", []string{"model"}},
+	{"dbhooks/internal/files", nil},
+	{"dbhooks/internal/keywriter", []string{"internal/wait"}},
 	{"internal/engines/engine", []string{"model", "dbhooks"}},
 	{"dbhooks/conformance", []string{"model", "dbhooks", "demo/port"}},
-	{"dbhooks/demodb", []string{"model", "dbhooks", "internal/engines/engine", "internal/wait"}},
+	{"dbhooks/demodb", []string{"model", "dbhooks", "dbhooks/internal/keywriter", "internal/engines/engine", "internal/wait"}},
 	{"dbhooks/exec", []string{"model", "dbhooks", "internal/engines/engine"}},
 	{"dbhooks/fake", []string{"model", "dbhooks"}},
 	{"dbhooks/ndb/internal/mgm", nil},
@@ -144,6 +146,7 @@ var folders = []struct {
 		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
+		"dbhooks/internal/keywriter",
 		"model", "dbhooks", "internal/backupstore", "internal/engines/engine", "internal/engines/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
@@ -361,7 +364,7 @@ var modules = map[string][]string{
 var (
 	osHelpers = []string{
 		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
-		"internal/host/hostname", "internal/host/proc",
+		"internal/host/hostname", "internal/host/proc", "dbhooks/internal/files",
 	}
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",

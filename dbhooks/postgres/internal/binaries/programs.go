@@ -3,7 +3,6 @@ package binaries
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 )
@@ -24,14 +24,7 @@ type Manifest struct {
 }
 
 // ReadRelease reads release.json in home.
-func ReadRelease(home string) (Manifest, error) {
-	var r Manifest
-	raw, err := os.ReadFile(filepath.Join(home, "release.json"))
-	if err != nil {
-		return r, err
-	}
-	return r, json.Unmarshal(raw, &r)
-}
+func ReadRelease(home string) (Manifest, error) { return files.ReadRelease[Manifest](home) }
 
 // FindServer returns the path of the postgres binary: that of the release in home, or else the one
 // in the agent's configuration, or else the newest installed one that can open the data.

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -89,7 +90,7 @@ func (d *Dir) unprotectedConfigs(data string) (paths []string) {
 	}
 	for _, dir := range slices.Compact([]string{data, filepath.Dir(all["hba_file"])}) {
 		path := filepath.Join(dir, "postgresql.conf")
-		if !filepath.IsAbs(path) || !fsutil.Exists(path) || fsutil.SameFile(path, host) {
+		if !filepath.IsAbs(path) || !fsutil.Exists(path) || files.Same(path, host) {
 			continue
 		}
 		if other, err := conf.ReadWithAuto(path, data); err == nil && other[conf.InterlockSetting] != conf.InterlockValue {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
@@ -21,7 +22,7 @@ import (
 func WithLayout(cfg dbhooks.Config) dbhooks.Config {
 	dir, name := filepath.Split(cfg.Extra[option.ConfigFile])
 	data := cmp.Or(cfg.Extra[option.PGData], filepath.Join(cfg.Dir, "data"))
-	if name == "postgresql.conf" && fsutil.SameFile(dir, data) {
+	if name == "postgresql.conf" && files.Same(dir, data) {
 		cfg.Extra = maps.Clone(cfg.Extra)
 		delete(cfg.Extra, option.ConfigFile)
 	}
@@ -39,7 +40,7 @@ func namedData(cfg dbhooks.Config) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read database.config_file: %w", err)
 	}
-	if inFile != "" && named != "" && !fsutil.SameFile(inFile, named) {
+	if inFile != "" && named != "" && !files.Same(inFile, named) {
 		return "", fmt.Errorf("%w: database.pgdata is %s, but data_directory in %s is %s; "+
 			"remove one of the two settings", model.ErrInvalid, named, file, inFile)
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/replslot"
@@ -185,7 +186,7 @@ func isVersionDir(name, major string) bool { return strings.HasPrefix(name, "PG_
 func (v Volume) linkFrom(data string) error {
 	link := filepath.Join(data, v.Link)
 	err := errors.Join(os.MkdirAll(v.Dir, 0o700), os.MkdirAll(filepath.Dir(link), 0o700))
-	if err != nil || fsutil.SameFile(link, v.Dir) {
+	if err != nil || files.Same(link, v.Dir) {
 		return err
 	}
 	return errors.Join(os.Symlink(v.Dir, link), atomicfile.SyncDir(filepath.Dir(link)))

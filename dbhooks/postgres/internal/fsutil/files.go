@@ -12,16 +12,6 @@ import (
 	"ferryman/model"
 )
 
-// SameFile reports whether two paths are equal after resolving symbolic links.
-func SameFile(a, b string) bool {
-	for _, p := range []*string{&a, &b} {
-		if real, err := filepath.EvalSymlinks(*p); err == nil {
-			*p = real
-		}
-	}
-	return filepath.Clean(a) == filepath.Clean(b)
-}
-
 // OwnerMayWrite checks the owner and mode instead of trying: the agent's unit has a read-only view
 // of most directories, but must get the same result as the server's unit.
 func OwnerMayWrite(dir string) bool {

@@ -3,7 +3,6 @@
 package pgbackrest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net/url"
@@ -17,7 +16,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/host/atomicfile"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/model"
 )
 
@@ -77,14 +76,7 @@ func (t *Tool) WriteConfig() error {
 // write replaces a file in Dir unless it is up to date, so that a full disk matters only for a
 // change.
 func (t *Tool) write(name string, content []byte, mode os.FileMode) error {
-	path := filepath.Join(t.Dir, name)
-	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
-		return nil
-	}
-	if err := os.MkdirAll(t.Dir, 0o700); err != nil {
-		return err
-	}
-	return atomicfile.Write(path, content, mode)
+	return files.Ensure(filepath.Join(t.Dir, name), content, mode)
 }
 
 type option struct{ name, value string }

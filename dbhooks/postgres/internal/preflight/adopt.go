@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -76,7 +76,7 @@ func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.In
 	if in.Major() < oldestMajor {
 		wrong("the server runs PostgreSQL %s, but %d or later is required; upgrade it first", in.VersionNumber(), oldestMajor)
 	}
-	if !fsutil.SameFile(f.Data, data) {
+	if !files.Same(f.Data, data) {
 		wrong("the server's data directory is %s, but the agent would start it with data directory %s; "+
 			"set database.config_file to the server's postgresql.conf, or move the data", f.Data, data)
 	}
@@ -102,7 +102,7 @@ func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.In
 		wrong("%s also manages this server and could promote or demote it "+
 			"without Ferryman's knowledge; stop that program first", who)
 	}
-	if k.cfg.Extra[option.ConfigFile] == "" && !fsutil.SameFile(f.Config, filepath.Join(f.Data, "postgresql.conf")) {
+	if k.cfg.Extra[option.ConfigFile] == "" && !files.Same(f.Config, filepath.Join(f.Data, "postgresql.conf")) {
 		changes("after the next restart, PostgreSQL will no longer read %s unless you "+
 			"set database.config_file to that path", f.Config)
 	}

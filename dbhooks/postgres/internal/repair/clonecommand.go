@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -68,7 +69,7 @@ func Relink(to datadir.Volumes) error {
 	}
 	for _, v := range slices.Concat(found[1:], to[1:]) {
 		got, want := found.DirOf(v.Link), to.DirOf(v.Link)
-		if !fsutil.SameFile(got, want) && (v.Link != wal.DirName || got != "") {
+		if !files.Same(got, want) && (v.Link != wal.DirName || got != "") {
 			return fmt.Errorf("clone_command restored the data directory's %s link to directory %q "+
 				"instead of %q", v.Link, got, want)
 		}

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -46,7 +46,7 @@ func (m *Manager) ConfigProblem(ctx context.Context, data string) string {
 		return last.problem
 	}
 	files := appendConfigFiles(
-		[]string{filepath.Join(data, conf.AutoName), filepath.Join(m.cfg.Dir, datadir.ParametersName)},
+		[]string{filepath.Join(data, conf.AutoName), filepath.Join(m.cfg.Dir, files.ParametersName)},
 		m.data.HostConfig(data), 0)
 	next := configVerdict{files: files, stamp: stampFiles(files), at: time.Now()}
 	next.auth = m.findAuthFiles(data)

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -146,7 +147,7 @@ func (s standalone) planHostConfig(fixed []conf.Setting) error {
 		for _, other := range []string{filepath.Join(dir, "postgresql.conf"), filepath.Join(dir, "conf.d/ferryman.conf")} {
 			text, err := os.ReadFile(other)
 			switch rest := datadir.WithoutInterlock(text); {
-			case err != nil || len(rest) == len(text) || fsutil.SameFile(other, path):
+			case err != nil || len(rest) == len(text) || files.Same(other, path):
 			case len(bytes.TrimSpace(rest)) == 0:
 				s.plan.Remove(other, "it refuses manual starts")
 			default:

@@ -1,0 +1,79 @@
+// Package files has the file handling that engines share. Like the other packages here, it is not
+// part of the contract in package dbhooks, and so may change in any release.
+package files
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"ferryman/internal/host/atomicfile"
+)
+
+// ParametersName is the file in Config.Dir with the parameters of the desired state.
+const ParametersName = "ferryman-parameters.json"
+
+// Ensure replaces a file unless it is up to date, so that a full disk matters only for a change. It
+// creates a missing directory.
+func Ensure(path string, content []byte, mode os.FileMode) error {
+	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.Write(path, content, mode)
+}
+
+// ReadJSON decodes a file into v, which it leaves unchanged if the file does not exist.
+func ReadJSON(path string, v any) error {
+	if err := decode(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cannot read %s: %w", path, err)
+	}
+	return nil
+}
+
+// ReadParameters returns the parameters that are saved in dir, or nil if there are none.
+func ReadParameters(dir string) (map[string]string, error) {
+	var p map[string]string
+	if err := ReadJSON(filepath.Join(dir, ParametersName), &p); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// ReadRelease decodes release.json of the unpacked release in home.
+func ReadRelease[R any](home string) (r R, err error) {
+	err = decode(filepath.Join(home, "release.json"), &r)
+	return r, err
+}
+
+// ReleaseVersion returns the version in release.json, or "" if there is none.
+func ReleaseVersion(home string) string {
+	if r, err := ReadRelease[struct{ Version string }](home); err == nil {
+		return r.Version
+	}
+	return ""
+}
+
+func decode(path string, v any) error {
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(raw, v)
+}
+
+// Same reports whether two paths are equal after resolving symbolic links.
+func Same(a, b string) bool {
+	for _, p := range []*string{&a, &b} {
+		if real, err := filepath.EvalSymlinks(*p); err == nil {
+			*p = real
+		}
+	}
+	return filepath.Clean(a) == filepath.Clean(b)
+}
