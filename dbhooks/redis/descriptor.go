@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/redis/internal/adoption"
+	"ferryman/dbhooks/redis/internal/pause"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
@@ -28,7 +30,7 @@ func Descriptor() engine.Descriptor {
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName, "sentinel_listen",
 		},
 		Warnings:           warnWithoutPassword,
-		Installed:          findInstalled,
+		Installed:          adoption.FindInstalled,
 		OverriddenSettings: overriddenSettings,
 		RecordRole: func(ctx context.Context, e dbhooks.Engine) error {
 			return e.(*Engine).recordRoleAtStop(ctx)
@@ -86,4 +88,15 @@ func ignoredConfig(s engine.Service, root, command string) string {
 	return fmt.Sprintf("%s uses %s, whose settings (databases, maxmemory, users, …) will be ignored once "+
 		"Ferryman starts Redis; to keep them, set `database.config_file: %s` in agent.yaml and rerun "+
 		"`ferryman setup`", s.Settings["unit"], path, path)
+}
+
+// recordRoleAtStop records the role of a server that is about to stop.
+func (e *Engine) recordRoleAtStop(ctx context.Context) error {
+	in, err := e.monitor.Status(ctx)
+	if err != nil || in.Version == "" || in.Unobservable != "" {
+		return err
+	}
+	role := pause.RoleOf(in)
+	role.Final = true
+	return e.pause.Record(role)
 }

@@ -38,4 +38,16 @@
 //
 // A write is on disk within one or two seconds of its acknowledgement (appendfsync everysec), and
 // on the replicas that WAIT counted.
+//
+// # Layout
+//
+// This package dispatches operations and plans a hand-back. The work is in internal/, where a
+// package imports only those listed before it:
+//
+//   - Formats and rules: option, acl, conf, rdb, binaries and info.
+//   - The local server: session, aof, datadir, local, scratch, serverconf and serverlog.
+//   - Operations: persistence, drift, replication, role, check, pause, adoption and backup.
+//   - Status: monitor.
+//
+// Each component guards its own state.
 package redis

@@ -1,63 +1,102 @@
 package redis
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
-	"sync"
-	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/redis/internal/adoption"
+	"ferryman/dbhooks/redis/internal/aof"
+	"ferryman/dbhooks/redis/internal/backup"
+	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/check"
+	"ferryman/dbhooks/redis/internal/conf"
+	"ferryman/dbhooks/redis/internal/datadir"
+	"ferryman/dbhooks/redis/internal/drift"
+	"ferryman/dbhooks/redis/internal/info"
+	"ferryman/dbhooks/redis/internal/local"
+	"ferryman/dbhooks/redis/internal/monitor"
+	"ferryman/dbhooks/redis/internal/pause"
+	"ferryman/dbhooks/redis/internal/persistence"
+	"ferryman/dbhooks/redis/internal/replication"
+	"ferryman/dbhooks/redis/internal/role"
+	"ferryman/dbhooks/redis/internal/serverconf"
+	"ferryman/dbhooks/redis/internal/serverlog"
+	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/internal/engines/handback"
 	"ferryman/model"
 )
 
 // Engine drives one Redis or Valkey server; it is a dbhooks.Engine.
 type Engine struct {
-	cfg  dbhooks.Config
-	held *client // a bound engine's connection; if nil, calls connect as needed
-
+	cfg        dbhooks.Config
 	defaultLog func() string // returns the log file for a server without logfile, or ""
 
-	mu       sync.Mutex
-	diverged string // the last divergence error, until a follow, clone or promotion succeeds
-	output   outputError
-	looks    statusCache
-	drift    drift
-	closed   string // run ID of the process that was prepared for a stop at closedAt
-	closedAt time.Time
-	pid      string // process_id from the last INFO
-
-	tended    bool // Tend has run, so this is the agent's engine
-	nextStart startVerdict
-
-	overrun   overrunError // until a follow or clone succeeds
-	preserved string       // where an unfinished clone has preserved the old data
-
-	sampling sync.Mutex // guards overruns, and is held during queries
-	overruns overruns
-
-	marker marker
-
-	passwords sync.Map // the password that each address accepted last
+	dialer      *session.Dialer
+	dir         *datadir.Dir
+	server      *local.Server
+	config      *serverconf.Manager
+	log         *serverlog.Log
+	persistence *persistence.Manager
+	drift       *drift.Watcher
+	replication *replication.Manager
+	role        *role.Manager
+	pause       *pause.Recorder
+	checker     *check.Checker
+	adoption    *adoption.Checker
+	monitor     *monitor.Monitor
+	backup      *backup.Manager
 }
+
+var _ interface {
+	dbhooks.Engine
+	dbhooks.Binder
+	dbhooks.ForkFinder
+	dbhooks.Sender
+	dbhooks.Snapshotter
+	dbhooks.Tender
+	handback.Engine
+} = (*Engine)(nil)
 
 // New returns the engine of the server that cfg describes.
-func New(cfg dbhooks.Config) *Engine {
-	return &Engine{cfg: cfg, defaultLog: unitLogFile}
+func New(cfg dbhooks.Config) *Engine { return assemble(cfg, nil, serverlog.UnitLogFile) }
+
+// assemble returns an engine, which is bound to the connection held unless that is nil.
+func assemble(cfg dbhooks.Config, held *session.Client, defaultLog func() string) *Engine {
+	e := &Engine{cfg: cfg, defaultLog: defaultLog}
+	e.dialer = session.New(cfg)
+	e.dir = datadir.New(cfg.Dir)
+	e.server = local.New(cfg, e.dialer, e.dir, held)
+	e.config = serverconf.New(cfg, e.dir, e.server)
+	e.log = serverlog.New(cfg, e.dir)
+	e.persistence = persistence.New(cfg, e.dir, e.server, e.config)
+	e.drift = drift.New(cfg, e.dialer, e.dir, e.server, e.config)
+	e.replication = replication.New(cfg, e.dialer, e.dir, e.server, e.config, e.persistence, e.drift)
+	e.role = role.New(cfg, e.dialer, e.dir, e.persistence, e.replication)
+	e.pause = pause.New(cfg, e.dialer, e.dir)
+	e.checker = check.New(cfg, e.dialer, e.dir, e.config, e.persistence, e.drift)
+	e.adoption = adoption.New(cfg, e.dialer, e.dir, e.config)
+	e.monitor = monitor.New(e.dialer, e.dir, e.server, e.log, e.persistence, e.drift, e.replication, e.pause, e.adoption)
+	e.backup = backup.New(cfg, e.dialer, e.dir, e.server, e.config, e.replication)
+	return e
 }
 
-// server is an Engine with a connection, for one observation or operation.
-type server struct {
-	*Engine
-	client  *client
-	known   state // as last loaded or saved
-	refused error // why the server refused a new connection, if client is that of Status
-}
+// Close closes the engine's connection. The server keeps running.
+func (e *Engine) Close() error { return e.server.Close() }
+
+// Status reads INFO, the fence and the marker.
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) { return e.monitor.Status(ctx) }
+
+// LastError returns the last error in the output of a server that is down or cannot replicate, or
+// "". Only the caller can read that output, so the engine remembers the finding for Status.
+func (e *Engine) LastError(output string) string { return e.log.LastError(output) }
+
+// Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
+// rotated password, and looks for overridden parameters and an invalid configuration.
+func (e *Engine) Tend(ctx context.Context) error { return e.drift.Tend(ctx, e.monitor.Last) }
 
 var ops = []model.Op{
 	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,
@@ -69,140 +108,27 @@ func (e *Engine) Traits() model.Traits {
 	return model.Traits{Primaries: 1, Ops: slices.Clone(ops)}
 }
 
-// Status reads INFO, the fence and the marker.
-func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
-	st, err := e.load()
+// Command writes the configuration and runs bin/redis-server (or bin/valkey-server) of the release,
+// or the configured program.
+func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	program, err := binaries.Find(e.cfg, home)
 	if err != nil {
-		return model.Instance{}, err
+		return dbhooks.Command{}, err
 	}
-	out := model.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
-		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
-	return e.statusOrPostponed(ctx, st, out), nil
-}
-
-// status adds what the server reports to out, which holds what is known from the data directory.
-func (e *Engine) status(ctx context.Context, st state, out model.Instance) model.Instance {
-	log, _ := e.readAOF() // read before INFO; see measure
-	db, in, closed, err := e.statusInfo(ctx)
-	if isClosed(err) && e.held == nil {
-		// A refusal repeats, whereas a server that has exited no longer listens.
-		if err = e.checkBehindProxy(ctx); err == nil {
-			db, in, closed, err = e.statusInfo(ctx)
-		}
-	}
-	if err == nil {
-		defer e.keepConnection(db.client)
-	}
-	switch {
-	case isNotListening(err):
-		out.Reason = "nothing is listening on " + e.localAddress()
-		e.describeDown(st, &out)
-		return out
-	case isRefusal(err) && e.held == nil: // a bound engine must not report stale state
-		return e.lastKnownStatus(st, out, err)
-	case err != nil:
-		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
-		return out
-	}
-	e.writeMarkIfDue(log, in, st.Fenced)
-	st = st.with(in.hasData() || in.loading())
-	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
-	out.History, out.Position, out.Unproven = in.history(), in.position(), model.Bytes(in.number(beyond))
-	out.Replicas, out.Blockers = in.replicas()
-	out.Work, out.Warnings, out.Differs = e.work(in), e.warnings(in), e.differs(in)
-	if in.master() {
-		err = db.statusPrimary(ctx, st, in, &out)
-	} else {
-		err = db.statusReplica(ctx, st, in, &out)
-	}
-	if isRefusal(err) && e.held == nil { // for example, CONFIG was revoked and INFO was not
-		out.Version, out.Writable = in.version(), in.master() && !st.Fenced
-		out.Unobservable = err.Error()
-	}
-	if out.Initialised {
-		out.Unsaved = e.unsaved(in)
-	}
-	if in.loading() {
-		out.History, out.Position, out.Unproven = "", 0, 0 // not known until loading finishes
-		out.Healthy, out.Reason = false, "loading the dataset into memory"
-	} else if err == nil && st.RunID == "" && st.Epoch == 0 && out.Initialised {
-		out.Adoption, err = db.adoption(ctx, in)
-	}
+	parameters, err := e.dir.Parameters()
 	if err != nil {
-		out.Healthy, out.Reason = false, err.Error()
+		return dbhooks.Command{}, err
 	}
-	e.describeNextStart(ctx, in["executable"], &out)
-	return e.rememberStatus(out, closed)
-}
-
-func (e *server) statusPrimary(ctx context.Context, st state, in info, out *model.Instance) error {
-	out.Role = model.RolePrimary
-	needed, err := e.minReplicas(ctx)
-	if err != nil {
-		out.Version = "" // writability is unknown, so report the server as not responding
-		return err
+	role := e.pause.Arguments(ctx, parameters) // reads the previous configuration file
+	if err := e.config.Write(parameters); err != nil {
+		return dbhooks.Command{}, fmt.Errorf("redis: cannot generate the configuration: %w", err)
 	}
-	fenced := needed == unreachable
-	out.Fenced = out.Fenced || fenced && st.Primary // a full disk may prevent the marker update
-	out.Writable = !fenced && !in.loading()
-	if out.Writable {
-		out.ReadOnly = cmp.Or(in.outOfMemory(), in.lacksReplicas(needed), in.pausesWrites())
-		if out.Refuses, err = e.refuses(ctx, in); err != nil {
-			return err
-		}
-	}
-	out.Warnings = append(out.Warnings, e.overrunWarnings(ctx, in)...)
-	if out.Writable && e.writesInitialAOF(in) {
-		out.Blockers = append(out.Blockers, "Redis "+writesLog)
-	}
-	out.Healthy = out.Writable && st.Primary && out.Refuses == ""
-	e.mu.Lock()
-	diverged := e.diverged
-	e.mu.Unlock()
-	switch {
-	case fenced && diverged != "": // it has writes that the new primary lacks
-		out.Diverged, out.Reason = true, diverged
-	case fenced:
-		out.Reason = "fenced (read-only)"
-	case out.Refuses != "":
-		out.Reason = "rejecting writes: " + out.Refuses
-	case !st.Primary:
-		out.Reason = "the server accepts writes, but was promoted manually and not by Ferryman"
-	}
-	return nil
-}
-
-func (e *server) statusReplica(ctx context.Context, st state, in info, out *model.Instance) (err error) {
-	e.mu.Lock()
-	diverged := e.diverged
-	e.mu.Unlock()
-	out.Role, out.Following, out.Streaming = model.RoleReplica, in.upstream(), in.streaming()
-	out.Healthy = out.Streaming && st.Initialised
-	if behind := in.number("slave_read_repl_offset") - min(in.number("slave_repl_offset"),
-		in.number("slave_read_repl_offset")); out.Streaming {
-		out.Lag = model.Bytes(behind)
-	}
-	switch overrun := e.lastOverrun(in); {
-	case e.cameUpEmpty(st, in):
-		out.Initialised, out.Reason = false, errLost.Error()
-	case overrun != "" && diverged == "":
-		out.Reason, out.LastError = overrun, overrun
-	case !st.Initialised:
-		out.Reason = "no data yet; waiting to be initialised or cloned"
-	case diverged != "":
-		out.Diverged, out.Reason = true, diverged
-	case out.Following == "":
-		out.Reason = "waiting for the cluster to assign its role"
-	case in["master_sync_in_progress"] == "1":
-		out.Reason = "full resync from " + out.Following + " in progress"
-	case !out.Streaming:
-		out.Reason = "the replication link to " + out.Following + " is down"
-	}
-	if out.Refuses, err = e.refuses(ctx, in); out.Refuses != "" { // still replicating, but a poor candidate
-		out.Healthy = false
-		out.Reason = cmp.Or(out.Reason, "cannot persist replicated writes: "+out.Refuses)
-	}
-	return err
+	log, bind := e.log.Arguments(e.defaultLog()), e.config.BindArguments(ctx, parameters)
+	return dbhooks.Command{
+		Exec: slices.Concat([]string{program, filepath.Join(e.cfg.Dir, conf.FileName)}, log, bind, role),
+		Env:  dbhooks.InheritEnvironment(os.Environ(), binaries.Environment),
+		Dir:  e.cfg.Dir,
+	}, nil
 }
 
 // Do runs one operation.
@@ -221,124 +147,138 @@ func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Re
 	if op == model.OpConfigure {
 		return e.reconfigure(ctx, args)
 	}
-	db, err := e.session(ctx)
-	if isNotListening(err) && op == model.OpClone && args.Force {
-		return e.preserveFiles(ctx, args.From)
+	db, err := e.server.Session(ctx)
+	if session.IsNotListening(err) && op == model.OpClone && args.Force {
+		return e.replication.PreserveFiles(ctx, args.From)
 	}
-	if isNotListening(err) && op == model.OpPreflight && args.Epoch == 0 && !args.Alone {
-		return e.preflightStopped(ctx, args)
+	if session.IsNotListening(err) && op == model.OpPreflight && args.Epoch == 0 && !args.Alone {
+		return e.checker.PreflightStopped(ctx, args)
 	}
 	if err != nil {
 		return model.Result{}, err
 	}
-	defer db.client.Close()
+	defer db.Close()
 	// Read the marker only after connecting. Otherwise the server could be fenced and restarted in
 	// between, and the operation would act on the new process with a stale marker.
-	st, err := e.load()
+	st, err := e.dir.LoadState()
 	if err != nil {
 		return model.Result{}, err
 	}
-	db.known = st
-	in, err := db.readInfo(ctx)
+	db.Known = st
+	in, err := db.ReadInfo(ctx)
 	if err != nil {
 		return model.Result{}, err
 	}
 	if op == model.OpFollow || op == model.OpClone {
 		// The data can be compared with the source's only after they are loaded.
 		err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-			if in.loading() {
-				in, err = db.readInfo(ctx)
+			if in.Loading() {
+				in, err = db.ReadInfo(ctx)
 			}
-			return !in.loading(), "Redis is still loading the dataset", err
+			return !in.Loading(), "Redis is still loading the dataset", err
 		})
 		if err != nil {
 			return model.Result{}, err
 		}
 	}
-	st = st.with(in.hasData() || in.loading())
+	st = st.With(in.HasData() || in.Loading())
 	switch op {
 	case model.OpInitialise:
-		return db.initialise(ctx, st, in)
+		return e.role.Initialise(ctx, db, st, in)
 	case model.OpPromote:
-		return db.promote(ctx, st, in, args)
+		return e.role.Promote(ctx, db, st, in, args)
 	case model.OpFence:
-		return db.fence(ctx, st, in, args)
+		return e.role.Fence(ctx, db, st, in, args)
 	case model.OpUnfence:
-		return db.unfence(ctx, st, in, args)
+		return e.role.Unfence(ctx, db, st, in, args)
 	case model.OpFollow:
-		return db.follow(ctx, st, in, args)
+		return e.replication.Follow(ctx, db, st, in, args)
 	case model.OpClone:
-		return db.clone(ctx, st, in, args)
+		return e.replication.Clone(ctx, db, st, in, args)
 	case model.OpCheckpoint:
-		return db.checkpoint(ctx, in)
+		return e.persistence.Checkpoint(ctx, db, in)
 	case model.OpPreflight:
-		return db.preflight(ctx, st, in, args)
+		return e.checker.Preflight(ctx, db, st, in, args)
 	default:
-		return db.verify(ctx, st, in, args)
+		return e.checker.Verify(ctx, db, st, in, args)
 	}
 }
 
-// verify also waits until the AOF contains all data, because a rollout relies on the updated node
-// next. A switchover passes only a position, and does not wait for the AOF: writes are blocked, and
-// preflight has already checked it.
-func (e *server) verify(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
-	gap := args.History != "" && args.Version == "" && args.Engine == ""
-	kept := !gap && st.Initialised && !e.cameUpEmpty(st, in)
-	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if in, err = e.readInfo(ctx); err != nil {
-			return false, "", err
-		}
-		if args.History != "" && !in.contains(args.History, args.Position) {
-			return false, fmt.Sprintf("the server is at offset %d of replication ID %s, and has not yet "+
-				"reached offset %d of replication ID %s", in.position(), in.history(), args.Position, args.History), nil
-		}
-		if kept {
-			if err := e.applyAOFSetting(ctx, in); err != nil {
-				return false, err.Error(), nil
+// reconfigure wraps configure so that the data stay on disk when appendonly changes.
+func (e *Engine) reconfigure(ctx context.Context, args model.Args) (model.Result, error) {
+	if !aof.Wanted(args.Parameters) {
+		err := e.server.WhileRunning(ctx, func(db *local.Conn, in info.Fields) error {
+			if in["aof_enabled"] != "1" {
+				return nil
 			}
+			return e.persistence.SaveSnapshot(ctx, db)
+		})
+		if err != nil {
+			return model.Result{}, err
 		}
-		return !kept || !e.writesInitialAOF(in), "Redis " + writesLog, nil
-	})
-	if err != nil {
-		return model.Result{}, err
 	}
-	if version := in.version(); args.Version != "" && version != args.Version {
-		err = fmt.Errorf("running version %s, expected %s", version, args.Version)
-	}
+	result, err := e.config.Configure(ctx, args)
+	e.drift.Expire() // the warnings concern the previous parameters
 	if err == nil {
-		var missing string
-		if missing, err = e.runsWith(ctx, in["executable"], args.Parameters); missing != "" {
-			err = errors.New(missing)
+		err = e.server.WhileRunning(ctx, func(db *local.Conn, in info.Fields) error {
+			return e.persistence.EnableAOF(ctx, db, in)
+		})
+	}
+	return result, err
+}
+
+// Bind implements dbhooks.Binder.
+func (e *Engine) Bind(ctx context.Context) (dbhooks.Bound, error) {
+	c, err := e.dialer.Reach(ctx, e.dialer.LocalAddress())
+	if err == nil {
+		err = c.Probe(ctx) // detects a server at maxclients
+	}
+	if err != nil {
+		if c != nil {
+			c.Disconnect()
 		}
+		return nil, err
 	}
-	return model.Result{Position: in.position(), History: in.history()}, err
+	c.Kept = true
+	return assemble(e.cfg, c, e.defaultLog), nil
 }
 
-// release is major.minor of a version.
-func release(version string) string {
-	parts := strings.SplitN(version, ".", 3)
-	return strings.Join(parts[:min(2, len(parts))], ".")
+// SendAway implements dbhooks.Sender.
+func (e *Engine) SendAway(ctx context.Context) error {
+	db, err := e.server.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	db.SendAway(ctx)
+	return nil
 }
 
-// isOlder reports whether a's major.minor is older than b's. It returns false if either is not a
-// version number, as with a custom release name.
-func isOlder(a, b string) bool {
-	var old, now [2]int
-	if n, _ := fmt.Sscanf(a, "%d.%d", &old[0], &old[1]); n < 2 {
-		return false
-	}
-	n, _ := fmt.Sscanf(b, "%d.%d", &now[0], &now[1])
-	return n == 2 && slices.Compare(old[:], now[:]) < 0
+// ForkPosition implements dbhooks.ForkFinder.
+func (e *Engine) ForkPosition(ctx context.Context) (position uint64, err error) {
+	err = e.server.WhileRunning(ctx, func(_ *local.Conn, in info.Fields) error {
+		position = max(in.Number("second_repl_offset"), 1) - 1
+		return nil
+	})
+	return position, err
 }
 
-const snapshotName = "dump.rdb"
+// SnapshotTraits implements dbhooks.Snapshotter. A backup is one RDB file.
+func (e *Engine) SnapshotTraits() (model.BackupTraits, bool) { return model.BackupTraits{}, true }
 
-// hasFiles reports whether a start would find data files to load.
-func (e *Engine) hasFiles() bool {
-	log, err := e.readAOF()
-	if err != nil || len(log) > 0 {
-		return true
-	}
-	_, err = os.Stat(filepath.Join(e.cfg.Dir, snapshotName))
-	return err == nil
+// CreateSnapshot implements dbhooks.Snapshotter with BGSAVE.
+func (e *Engine) CreateSnapshot(
+	ctx context.Context, job dbhooks.BackupJob, add dbhooks.AddFile,
+) (dbhooks.Snapshot, error) {
+	return e.backup.Create(ctx, job, add)
+}
+
+// CheckSnapshot implements dbhooks.Snapshotter by loading the RDB file in a temporary server.
+func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.backup.Check(ctx, job)
+}
+
+// InstallSnapshot makes the RDB file in job.Dir the stopped server's only data file.
+func (e *Engine) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
+	return e.backup.Install(ctx, job)
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/redis/internal/backup"
+	"ferryman/dbhooks/redis/internal/serverlog"
 )
 
 // WaitForReplica is how the writer waits, for the suite's own client.
@@ -13,59 +15,55 @@ var WaitForReplica = waitForReplica
 // AcceptWritesAfterFence is the end of a promotion whose instance was fenced, by somebody else,
 // since the operation read the marker.
 func AcceptWritesAfterFence(ctx context.Context, e *Engine) error {
-	db, err := e.dial(ctx)
+	db, err := e.server.Dial(ctx)
 	if err != nil {
 		return err
 	}
-	defer db.client.Close()
-	if db.known, err = e.load(); err != nil {
+	defer db.Close()
+	if db.Known, err = e.dir.LoadState(); err != nil {
 		return err
 	}
-	fenced := db.known
+	fenced := db.Known
 	if fenced.Marker, err = fenced.Fence(fenced.Epoch); err != nil {
 		return err
 	}
 	if err := dbhooks.SaveMarker(e.cfg.Dir, fenced); err != nil {
 		return err
 	}
-	return db.acceptWrites(ctx)
+	return db.AcceptWrites(ctx)
 }
 
 // Renew makes the connection of the looks one that is due to be made anew.
 func Renew(e *Engine) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.looks.client.made = time.Time{}
+	c := e.server.ShareConnection(context.Background())
+	defer c.Close()
+	c.Made = time.Time{}
 }
 
 // ScanSnapshot checks an RDB file as a host without spare memory does.
-var ScanSnapshot = scanSnapshot
+var ScanSnapshot = backup.ScanSnapshot
 
 // CompareAgain makes the next Tend compare the parameters.
-func CompareAgain(e *Engine) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.drift.overridden.at = time.Time{}
-}
+func CompareAgain(e *Engine) { e.drift.Expire() }
 
 // DebianLogFile returns the log file of the unit with the given control groups.
-var DebianLogFile = debianLogFile
+var DebianLogFile = serverlog.DebianLogFile
 
 // SetUnitLogFile makes Command behave as in a unit whose log file is path.
 func SetUnitLogFile(e *Engine, path string) { e.defaultLog = func() string { return path } }
 
 // BeginSave starts the save of a backup whose last look at the server found it idle.
 func BeginSave(ctx context.Context, e *Engine) error {
-	db, err := e.dial(ctx)
+	db, err := e.server.Dial(ctx)
 	if err != nil {
 		return err
 	}
-	defer db.client.Close()
-	in, err := queryInfo(ctx, db.client)
+	defer db.Close()
+	in, err := db.QueryInfo(ctx)
 	if err != nil {
 		return err
 	}
-	file, err := db.beginSave(ctx, dbhooks.BackupJob{}, in)
+	file, err := e.backup.BeginSave(ctx, db, dbhooks.BackupJob{}, in)
 	if err != nil {
 		return err
 	}
@@ -74,10 +72,10 @@ func BeginSave(ctx context.Context, e *Engine) error {
 
 // SaveSnapshot saves a snapshot as a checkpoint does.
 func SaveSnapshot(ctx context.Context, e *Engine) error {
-	db, err := e.dial(ctx)
+	db, err := e.server.Dial(ctx)
 	if err != nil {
 		return err
 	}
-	defer db.client.Close()
-	return db.saveSnapshot(ctx)
+	defer db.Close()
+	return e.persistence.SaveSnapshot(ctx, db)
 }

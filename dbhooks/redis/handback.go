@@ -13,41 +13,48 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/aof"
+	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/conf"
+	"ferryman/dbhooks/redis/internal/info"
+	"ferryman/dbhooks/redis/internal/local"
+	"ferryman/dbhooks/redis/internal/pause"
 	"ferryman/internal/engines/handback"
 )
 
 // PlanHandBack implements handback.Engine. The server gets one file with the directives of its next
 // start under Ferryman, except that it keeps its role.
 func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
-	db, err := e.session(ctx)
+	db, err := e.server.Session(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot query Redis: %w; it must be running", err)
 	}
-	defer db.close()
-	in, err := db.readInfo(ctx)
+	defer db.Close()
+	in, err := db.ReadInfo(ctx)
 	if err != nil {
 		return err
 	}
-	if err := db.checkRoleToKeep(ctx, in, p); err != nil {
+	if err := e.checkRoleToKeep(ctx, db, in, p); err != nil {
 		return err
 	}
 	running := map[string]string{}
 	for _, name := range []string{"logfile", "masterauth"} {
-		values, err := db.client.ConfigGet(ctx, name).Result()
+		values, err := db.ConfigGet(ctx, name).Result()
 		if err != nil {
 			return err
 		}
 		running[name] = values[name]
 	}
-	program, err := e.program(p.Home)
+	program, err := binaries.Find(e.cfg, p.Home)
 	if err != nil {
 		return err
 	}
 	program = p.Program(program)
 	path := configOfUnit(p.UnitCommand, program)
-	var unit []directive
+	var unit []conf.Directive
 	if path != "" {
-		if unit, err = readDirectives(path); err != nil {
+		if unit, err = conf.Read(path); err != nil {
 			return err
 		}
 	} else {
@@ -58,23 +65,23 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	if err != nil {
 		return err
 	}
-	if aof, _ := lastDirective(lines, "appendonly"); aof.value() == "no" {
+	if aof, _ := conf.Last(lines, "appendonly"); aof.Value() == "no" {
 		p.Note("the AOF is off: if the primary crashes and systemd restarts it, its replicas lose the same writes")
-	} else if in["aof_enabled"] != "1" || e.writesInitialAOF(in) {
-		p.Do("enable the AOF and wait until it is complete", e.completeAOF)
+	} else if in["aof_enabled"] != "1" || e.dir.AOF.IsWritingInitial(in) {
+		p.Do("enable the AOF and wait until it is complete", e.persistence.CompleteAOF)
 	}
 	for i, d := range lines {
-		isFile := slices.Contains(pathDirectives, d.name) && d.name != "loadmodule" && d.name != "tls-ca-cert-dir"
-		if isFile && len(d.args) == 1 {
-			lines[i].args = []string{p.Rescue(d.args[0], e.cfg.Dir)}
-		} else if d.name != "dir" {
-			p.Uses(d.where(), d.value())
+		isFile := slices.Contains(conf.PathDirectives, d.Name) && d.Name != "loadmodule" && d.Name != "tls-ca-cert-dir"
+		if isFile && len(d.Args) == 1 {
+			lines[i].Args = []string{p.Rescue(d.Args[0], e.cfg.Dir)}
+		} else if d.Name != "dir" {
+			p.Uses(d.Where(), d.Value())
 		}
 	}
-	text := bytes.Replace(render(lines), []byte(header), []byte("# Written by `ferryman hand-back`.\n"), 1)
+	text := bytes.Replace(conf.Render(lines), []byte(conf.Header), []byte("# Written by `ferryman hand-back`.\n"), 1)
 	role := "as the primary"
-	if !in.master() {
-		role = "as a replica of " + in.upstream()
+	if !in.Master() {
+		role = "as a replica of " + in.Upstream()
 	}
 	p.Write(path, text, 0o640, "all settings, "+role)
 	p.Note("until Redis restarts, CONFIG REWRITE does not update %s; after REPLICAOF, edit that file too", path)
@@ -84,31 +91,31 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
-	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, parametersName, pausedRoleName, marksName}
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName}
 }
 
 // checkRoleToKeep refuses a role that must not become permanent.
-func (e *server) checkRoleToKeep(ctx context.Context, in info, p *handback.Plan) error {
+func (e *Engine) checkRoleToKeep(ctx context.Context, db *local.Conn, in info.Fields, p *handback.Plan) error {
 	const remedy = "; let Ferryman repair the cluster first (see `ferryman status`)"
 	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
 	if err != nil {
 		return err
 	}
-	fenced, err := e.refusesWrites(ctx)
+	fenced, err := db.RefusesWrites(ctx)
 	others := slices.DeleteFunc(cluster.Members, func(address string) bool { return address == e.cfg.Address })
 	switch {
 	case err != nil:
 		return err
-	case in.loading():
+	case in.Loading():
 		return errors.New("the server is still loading its dataset; try again later")
-	case in.master() && fenced:
+	case in.Master() && fenced:
 		return errors.New("this primary is fenced" + remedy)
-	case in.master() && e.anotherPrimary(ctx, others):
+	case in.Master() && e.dialer.AnotherPrimary(ctx, others):
 		return errors.New("this node and another are both primaries" + remedy)
-	case !in.master() && in.upstream() == "":
+	case !in.Master() && in.Upstream() == "":
 		return errors.New("this replica has no primary" + remedy)
-	case !in.master() && !in.streaming():
-		p.Note("the replication link to %s is down", in.upstream())
+	case !in.Master() && !in.Streaming():
+		p.Note("the replication link to %s is down", in.Upstream())
 	}
 	return nil
 }
@@ -137,69 +144,48 @@ func configOfUnit(command, program string) string {
 
 // standaloneDirectives returns the configuration without Ferryman. unit holds the directives of the
 // file that the unit's own command reads, if that command is used.
-func (e *Engine) standaloneDirectives(in info, running map[string]string, unit []directive) ([]directive, error) {
-	parameters, err := e.parameters()
+func (e *Engine) standaloneDirectives(in info.Fields, running map[string]string, unit []conf.Directive) ([]conf.Directive, error) {
+	parameters, err := e.dir.Parameters()
 	if err != nil {
 		return nil, err
 	}
-	all, changes, err := e.configuration(parameters)
+	all, changes, err := e.config.Directives(parameters)
 	if err != nil {
 		return nil, err
 	}
-	if wrong := rejectedLines(changes); len(wrong) > 0 {
+	if wrong := conf.RejectedLines(changes); len(wrong) > 0 {
 		return nil, errors.New(strings.Join(wrong, "; "))
 	}
 	set := func(name string, args ...string) {
-		all = slices.DeleteFunc(all, func(d directive) bool { return canonicalName(d.name) == name })
+		all = slices.DeleteFunc(all, func(d conf.Directive) bool { return conf.CanonicalName(d.Name) == name })
 		if len(args) > 0 {
-			all = append(all, directive{name: name, args: args})
+			all = append(all, conf.Directive{Name: name, Args: args})
 		}
 	}
 	for _, name := range []string{"daemonize", "supervised", "pidfile"} { // the unit may rely on them
-		if d, ok := lastDirective(unit, name); ok {
-			set(name, d.args...)
+		if d, ok := conf.Last(unit, name); ok {
+			set(name, d.Args...)
 		}
 	}
-	log, _ := lastDirective(all, "logfile")
-	set("logfile", cmp.Or(log.value(), running["logfile"]))
-	if in.streaming() && running["masterauth"] != "" { // a password rotation may be incomplete
+	log, _ := conf.Last(all, "logfile")
+	set("logfile", cmp.Or(log.Value(), running["logfile"]))
+	if in.Streaming() && running["masterauth"] != "" { // a password rotation may be incomplete
 		set("masterauth", running["masterauth"])
 	}
 	set("appendonly", "no")
-	if wantsAOF(parameters) || in["aof_enabled"] == "1" {
+	if aof.Wanted(parameters) || in["aof_enabled"] == "1" {
 		set("appendonly", "yes")
 	}
 	set("replicaof")
-	if host, port, err := net.SplitHostPort(in.upstream()); err == nil {
+	if host, port, err := net.SplitHostPort(in.Upstream()); err == nil {
 		set("replicaof", host, port)
 	}
 	// A repeated hand-back reads its own result, which must not double the lines.
-	var lines []directive
+	var lines []conf.Directive
 	for i, d := range all {
-		if !slices.ContainsFunc(all[i+1:], func(later directive) bool { return later.String() == d.String() }) {
+		if !slices.ContainsFunc(all[i+1:], func(later conf.Directive) bool { return later.String() == d.String() }) {
 			lines = append(lines, d)
 		}
 	}
 	return lines, nil
 }
-
-// completeAOF must precede `appendonly yes`, with which a server without an AOF starts empty.
-func (e *Engine) completeAOF(ctx context.Context) error {
-	db, err := e.session(ctx)
-	if err != nil {
-		return err
-	}
-	defer db.close()
-	if err := db.client.ConfigSet(ctx, "appendonly", "yes").Err(); err != nil {
-		return err
-	}
-	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		in, err := db.readInfo(ctx)
-		if err == nil && in["aof_last_bgrewrite_status"] == "err" && in["aof_rewrite_in_progress"] != "1" {
-			err = errors.New("the AOF could not be written; see the Redis log")
-		}
-		return err == nil && !e.writesInitialAOF(in), "Redis " + writesLog, err
-	})
-}
-
-var _ handback.Engine = (*Engine)(nil)

@@ -1,11 +1,8 @@
 package redis
 
 import (
-	"encoding/json"
-	"os"
-	"path/filepath"
-
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/model"
 )
 
@@ -16,14 +13,7 @@ type Release struct {
 }
 
 // ReadRelease reads release.json in home.
-func ReadRelease(home string) (Release, error) {
-	var r Release
-	raw, err := os.ReadFile(filepath.Join(home, "release.json"))
-	if err != nil {
-		return r, err
-	}
-	return r, json.Unmarshal(raw, &r)
-}
+func ReadRelease(home string) (Release, error) { return files.ReadRelease[Release](home) }
 
 // WriteArchive creates a release tarball from a redis-server or valkey-server binary; see
 // dbhooks.WriteRelease. Shared libraries such as liblua and libjemalloc are not included and must

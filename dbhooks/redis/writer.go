@@ -3,10 +3,13 @@ package redis
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	goredis "github.com/redis/go-redis/v9"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/keywriter"
+	"ferryman/dbhooks/redis/internal/session"
 )
 
 // Writer writes to the current primary, and counts a write as acknowledged once WAIT has confirmed
@@ -16,7 +19,7 @@ type Writer struct {
 	username, password string
 
 	primary string // where the last write was acknowledged
-	client  *client
+	client  *session.Client
 	conn    *goredis.Conn // to primary; WAIT covers only its own connection's writes
 }
 
@@ -41,36 +44,18 @@ const (
 	// waitReplica is the timeout of one WAIT. Each WAIT requests new acknowledgements; a replica
 	// that just reconnected would otherwise not answer for a second.
 	waitReplica = 20 * time.Millisecond
-	// between is the pause after all instances have failed.
-	between = 2 * time.Millisecond
 )
 
 // Put retries a write until an instance acknowledges it, and returns that instance's address. The
 // write may be applied more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no server addresses are known")
-	ticker := time.NewTicker(between)
-	defer ticker.Stop()
-	for {
-		addrs := w.addrs()
-		if w.primary != "" {
-			addrs = append([]string{w.primary}, addrs...)
+	return keywriter.Put(ctx, key, &w.primary, w.addrs, func(addr string) error {
+		err := w.put(ctx, addr, key, value)
+		if err != nil {
+			w.Close()
 		}
-		for _, addr := range addrs {
-			err := w.put(ctx, addr, key, value)
-			if err == nil {
-				return addr, nil
-			}
-			if w.Close(); ctx.Err() == nil {
-				last = fmt.Errorf("%s: %w", addr, err)
-			}
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return "", fmt.Errorf("write %s: %w; last: %w", key, ctx.Err(), last)
-		}
-	}
+		return err
+	})
 }
 
 func (w *Writer) put(ctx context.Context, addr, key, value string) error {
@@ -97,4 +82,30 @@ func waitForReplica(ctx context.Context, conn *goredis.Conn) error {
 			return err
 		}
 	}
+}
+
+// connect connects to a server without an Engine.
+func connect(ctx context.Context, addr, username, password string) (*session.Client, error) {
+	return session.New(dbhooks.Config{Username: username, Password: password}).Reach(ctx, addr)
+}
+
+// Read returns the values of keys from the instance at addr, omitting keys that do not exist.
+func Read(ctx context.Context, addr, username, password string, keys []string) (map[string]string, error) {
+	client, err := connect(ctx, addr, username, password)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	found := map[string]string{}
+	for _, key := range keys {
+		value, err := client.Get(ctx, key).Result()
+		if errors.Is(err, goredis.Nil) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		found[key] = value
+	}
+	return found, nil
 }

@@ -20,6 +20,9 @@ const module = "ferryman"
 // pg is the parent folder of the PostgreSQL engine's packages.
 const pg = "dbhooks/postgres/internal/"
 
+// rd is the parent folder of the Redis engine's packages.
+const rd = "dbhooks/redis/internal/"
+
 // folders is the table of docs/DESIGN.md, section 3: which folders of the module each one may
 // import, besides the standard library. A row names only rows above it, so that imports point
 // downwards. Fakes are for tests: no row names them.
@@ -153,8 +156,62 @@ var folders = []struct {
 		pg + "replication", pg + "report", pg + "reserve", pg + "server", pg + "serverconf", pg + "session",
 		pg + "standby",
 	}},
-	{"dbhooks/redis/internal/acl", nil},
-	{"dbhooks/redis", []string{"model", "dbhooks", "dbhooks/redis/internal/acl", "internal/engines/engine", "internal/engines/handback"}},
+	{rd + "option", nil},
+	{rd + "acl", nil},
+	{rd + "conf", []string{"model"}},
+	{rd + "rdb", []string{"model"}},
+	{rd + "binaries", []string{"model", "dbhooks"}},
+	{rd + "info", []string{"model", rd + "binaries", rd + "conf"}},
+	{rd + "session", []string{"model", "dbhooks", rd + "conf", rd + "info", rd + "option"}},
+	{rd + "aof", []string{"model", "dbhooks", rd + "conf", rd + "info", rd + "session"}},
+	{rd + "datadir", []string{
+		"model", "dbhooks", rd + "aof", rd + "binaries", rd + "conf", rd + "info", rd + "rdb",
+	}},
+	{rd + "local", []string{"model", "dbhooks", rd + "datadir", rd + "info", rd + "session"}},
+	{rd + "scratch", []string{"dbhooks", rd + "binaries", rd + "conf", rd + "session"}},
+	{rd + "serverconf", []string{
+		"model", "dbhooks", rd + "binaries", rd + "conf", rd + "datadir", rd + "local", rd + "option",
+		rd + "scratch", rd + "session",
+	}},
+	{rd + "serverlog", []string{"model", "dbhooks", rd + "conf", rd + "datadir", rd + "rdb"}},
+	{rd + "persistence", []string{
+		"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "serverconf",
+	}},
+	{rd + "drift", []string{
+		"model", "dbhooks", rd + "acl", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "scratch",
+		rd + "serverconf", rd + "session",
+	}},
+	{rd + "replication", []string{
+		"model", "dbhooks", rd + "conf", rd + "datadir", rd + "drift", rd + "info", rd + "local",
+		rd + "persistence", rd + "serverconf", rd + "session",
+	}},
+	{rd + "role", []string{
+		"model", "dbhooks", rd + "datadir", rd + "info", rd + "local", rd + "persistence", rd + "replication",
+		rd + "session",
+	}},
+	{rd + "check", []string{
+		"model", "dbhooks", rd + "aof", rd + "binaries", rd + "datadir", rd + "drift", rd + "info", rd + "local",
+		rd + "persistence", rd + "serverconf", rd + "session",
+	}},
+	{rd + "pause", []string{"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "session"}},
+	{rd + "adoption", []string{
+		"model", "dbhooks", "internal/engines/engine", rd + "aof", rd + "binaries", rd + "conf", rd + "datadir",
+		rd + "info", rd + "local", rd + "option", rd + "serverconf", rd + "session",
+	}},
+	{rd + "backup", []string{
+		"model", "dbhooks", rd + "binaries", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "rdb",
+		rd + "replication", rd + "scratch", rd + "serverconf", rd + "session",
+	}},
+	{rd + "monitor", []string{
+		"model", rd + "adoption", rd + "aof", rd + "datadir", rd + "drift", rd + "info", rd + "local",
+		rd + "pause", rd + "persistence", rd + "replication", rd + "serverlog", rd + "session",
+	}},
+	{"dbhooks/redis", []string{
+		"model", "dbhooks", "dbhooks/internal/keywriter", "internal/engines/engine", "internal/engines/handback",
+		rd + "adoption", rd + "aof", rd + "backup", rd + "binaries", rd + "check", rd + "conf", rd + "datadir",
+		rd + "drift", rd + "info", rd + "local", rd + "monitor", rd + "option", rd + "pause", rd + "persistence",
+		rd + "replication", rd + "role", rd + "serverconf", rd + "serverlog", rd + "session",
+	}},
 	{"internal/engines/builtin", []string{
 		"dbhooks/demodb", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "internal/engines/engine",
 	}},
@@ -346,7 +403,7 @@ var modules = map[string][]string{
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
 	"github.com/prometheus/procfs":              {"internal/host/proc"},
-	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
+	"github.com/redis/go-redis/v9":              {"dbhooks/redis", rd + "session", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
 	"github.com/spf13/cobra":                    {"cmd/agent"},

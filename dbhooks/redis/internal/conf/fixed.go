@@ -1,0 +1,19 @@
+package conf
+
+// Nobody is an address where nothing listens. A replica of it is read-only and has no primary.
+const (
+	NobodyHost, NobodyPort = "127.0.0.1", "1"
+	Nobody                 = NobodyHost + ":" + NobodyPort
+)
+
+// OriginSetting is a string setting that Redis keeps for the life of the process and uses only in
+// cluster mode.
+const OriginSetting = "cluster-announce-ip"
+
+// Values that Ferryman relies on.
+const (
+	FileName   = "ferryman.conf" // the generated configuration, in the data directory
+	RDBName    = "dump.rdb"
+	AOFDir     = "appendonlydir"
+	PingPeriod = "10" // seconds, Redis's default
+)

@@ -1,0 +1,84 @@
+package conf
+
+import (
+	"math"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// preset is a default that applies unless the host's redis.conf, a parameter or an operator's
+// CONFIG SET overrides it.
+type preset struct {
+	Name  string
+	Usual []string // the servers' built-in defaults
+	Value string
+}
+
+// Presets returns the presets for the configuration in earlier. Redis 7.0 and newer and Valkey
+// support all of them.
+func Presets(earlier []Directive) []preset {
+	all := []preset{
+		// By default, a replica exits whenever it cannot write a command to its AOF. With this, it
+		// keeps serving reads, and Refuses reports the full disk.
+		{"replica-ignore-disk-write-errors", []string{"no"}, "yes"},
+	}
+	if size := backlog(earlier); size > 0 {
+		all = append(all, preset{"repl-backlog-size", []string{"1048576", "10485760"}, strconv.FormatUint(size, 10)})
+	}
+	return all
+}
+
+// A replica that misses more than the replication backlog needs a full resync. Restart time grows
+// with the dataset, so a fixed share of memory covers the same write rate on every host. Redis
+// counts the backlog towards maxmemory.
+const (
+	backlogShare = 32
+	mostBacklog  = 512 << 20
+	leastBacklog = 10 << 20 // below this, a full resync is cheap and the default stays
+)
+
+// backlog returns the backlog size for this host, or 0 for the server's default.
+func backlog(earlier []Directive) uint64 {
+	limit, _ := Last(earlier, "maxmemory")
+	most := MemorySize(limit.Value())
+	if most == 0 {
+		most = HostMemory()
+	}
+	size := min(most/backlogShare, mostBacklog) >> 20 << 20
+	if size < leastBacklog {
+		return 0
+	}
+	return size
+}
+
+// MemorySize parses a size as Redis does. It returns 0 for an invalid one.
+func MemorySize(text string) uint64 {
+	text = strings.ToLower(text)
+	digits := strings.TrimRight(text, "bkmg")
+	unit := map[string]uint64{"": 1, "b": 1, "k": 1e3, "kb": 1 << 10, "m": 1e6, "mb": 1 << 20, "g": 1e9,
+		"gb": 1 << 30}[text[len(digits):]]
+	n, err := strconv.ParseUint(digits, 10, 64)
+	if err != nil || unit == 0 || n > math.MaxUint64/unit {
+		return 0
+	}
+	return n * unit
+}
+
+// HostMemory returns the host's memory or the cgroup's limit, whichever is smaller.
+func HostMemory() uint64 {
+	var host syscall.Sysinfo_t
+	if syscall.Sysinfo(&host) != nil {
+		return 0
+	}
+	most := uint64(host.Totalram) * uint64(host.Unit)
+	raw, err := os.ReadFile("/sys/fs/cgroup/memory.max")
+	if err != nil {
+		return most
+	}
+	if n, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64); err == nil { // else it is "max"
+		most = min(most, n)
+	}
+	return most
+}

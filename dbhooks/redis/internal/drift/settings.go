@@ -1,0 +1,178 @@
+// Package drift detects settings, users and files that were changed by hand.
+package drift
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/conf"
+	"ferryman/dbhooks/redis/internal/datadir"
+	"ferryman/dbhooks/redis/internal/info"
+	"ferryman/dbhooks/redis/internal/local"
+	"ferryman/dbhooks/redis/internal/serverconf"
+	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/model"
+)
+
+// Watcher remembers what was changed by hand.
+type Watcher struct {
+	cfg    dbhooks.Config
+	dialer *session.Dialer
+	dir    *datadir.Dir
+	server *local.Server
+	config *serverconf.Manager
+
+	mu          sync.Mutex
+	writable    bool   // the server was last seen as a replica that accepts writes
+	wasWritable string // run ID of a replica that has accepted writes since its last clone
+	program     string // the server's executable
+	overridden  overridden
+	tended      bool // Tend has run, so this is the agent's engine
+	nextStart   startVerdict
+}
+
+// New returns a Watcher.
+func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, server *local.Server,
+	config *serverconf.Manager) *Watcher {
+	return &Watcher{cfg: cfg, dialer: dialer, dir: dir, server: server, config: config}
+}
+
+// compareEvery is how often the server's settings are compared with the parameters.
+const compareEvery = 30 * time.Second
+
+// overridden is the result of comparing the server's settings with the parameters.
+type overridden struct {
+	at                 time.Time
+	parameters, values map[string]string
+	warnings           []string
+	moved              string // a warning if the data directory was moved under the server
+
+	upstream         string   // the primary with which the users were compared
+	differs, unsaved []string // about users
+}
+
+// Warnings notes the settings that INFO shows, and returns the warnings for Status.
+func (w *Watcher) Warnings(in info.Fields) []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.program = in["executable"]
+	var all []string
+	if time.Since(w.overridden.at) < 2*compareEvery { // nothing is compared during a pause
+		all = slices.Concat(w.overridden.warnings, w.overridden.unsaved)
+		if w.overridden.moved != "" {
+			all = append(all, w.overridden.moved)
+		}
+	}
+	switch w.writable = in.WritableReplica(); {
+	case w.writable:
+		w.wasWritable = in["run_id"]
+		all = append(all, "replica-read-only is off, so this replica accepts writes that no other node "+
+			"receives; run `CONFIG SET replica-read-only yes`")
+	case w.wasWritable == in["run_id"] && !in.Master():
+		all = append(all, "replica-read-only was off, so this replica may have writes that the primary "+
+			"lacks; run `ferryman reinit` for this node")
+	}
+	return all
+}
+
+// Differs returns what a switchover to this server would change.
+func (w *Watcher) Differs(in info.Fields) []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if last := w.overridden; time.Since(last.at) < 2*compareEvery && last.upstream == in.Upstream() {
+		return slices.Clone(last.differs)
+	}
+	return nil
+}
+
+// Expire discards the last comparison, so that the next Tend repeats it.
+func (w *Watcher) Expire() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.overridden.at = time.Time{}
+}
+
+// ForgetWrites records that a clone has replaced any writes that the replica had accepted.
+func (w *Watcher) ForgetWrites() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.wasWritable = ""
+}
+
+// Tend implements redis.Engine.Tend. status returns the last observation.
+func (w *Watcher) Tend(ctx context.Context, status func() model.Instance) error {
+	last := status()
+	w.mu.Lock()
+	writable := w.writable
+	w.mu.Unlock()
+	if last.Epoch == 0 {
+		return nil
+	}
+	w.tendNextStart(ctx)
+	if last.Healthy {
+		_ = w.dir.PrepareRoleChange() // only saves time
+	}
+	disconnected := last.Following != "" && !last.Streaming
+	if !disconnected && !writable {
+		return w.compareParameters(ctx, status().Following)
+	}
+	err := w.server.WhileRunning(ctx, func(db *local.Conn, in info.Fields) error {
+		if in.WritableReplica() {
+			return db.MakeReplicaReadOnly(ctx)
+		}
+		return w.dialer.UpdateMasterauth(ctx, db.Client, last.Following)
+	})
+	return errors.Join(err, w.compareParameters(ctx, status().Following))
+}
+
+// compareParameters updates the warnings about parameters that are not in effect and about users,
+// if that is due. It starts a temporary server only after a value has changed, or if the operator
+// has defined users.
+func (w *Watcher) compareParameters(ctx context.Context, upstream string) error {
+	w.mu.Lock()
+	last, program := w.overridden, w.program
+	w.mu.Unlock()
+	if time.Since(last.at) < compareEvery {
+		return nil
+	}
+	c := w.server.ShareConnection(ctx)
+	if c == nil {
+		return nil
+	}
+	defer c.Close()
+	now := overridden{at: time.Now()}
+	var err error
+	if now.parameters, err = w.dir.Parameters(); err == nil {
+		now.values, err = session.Values(ctx, c, conf.SettingsOf(now.parameters))
+	}
+	if maps.Equal(now.parameters, last.parameters) && maps.Equal(now.values, last.values) {
+		now.warnings = last.warnings
+	} else if err == nil {
+		now.warnings, err = w.config.Differences(ctx, program, now.parameters, now.values)
+		for i := range now.warnings {
+			now.warnings[i] += "; undo the CONFIG SET, restart Redis, or change database.parameters"
+		}
+	}
+	if err != nil {
+		now = overridden{at: now.at}
+	} else {
+		now.upstream = upstream
+		now.differs, now.unsaved = w.compareUsers(ctx, c, now.parameters)
+	}
+	if set, err := c.ConfigGet(ctx, "dir").Result(); err == nil && !files.Same(set["dir"], w.cfg.Dir) {
+		now.moved = fmt.Sprintf("the server's data directory %s was moved or deleted (it is now %q), so the "+
+			"server would restart without its data; run `ferryman restart` for this node, after a "+
+			"switchover if it is the primary", w.cfg.Dir, set["dir"])
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.overridden = now
+	return err
+}

@@ -1,0 +1,136 @@
+// Package pause lets a server that restarts during a pause resume its role.
+package pause
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/aof"
+	"ferryman/dbhooks/redis/internal/conf"
+	"ferryman/dbhooks/redis/internal/datadir"
+	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/model"
+)
+
+// Recorder keeps the role in a file.
+type Recorder struct {
+	cfg    dbhooks.Config
+	dialer *session.Dialer
+	dir    *datadir.Dir
+}
+
+// New returns a Recorder.
+func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir) *Recorder {
+	return &Recorder{cfg, dialer, dir}
+}
+
+// FileName is the file that records a role change made by hand during a pause.
+const FileName = "ferryman-paused-role.json"
+
+// Role is the content of the file.
+type Role struct {
+	Epoch   uint64 `json:"epoch"`
+	Primary bool   `json:"primary"`
+	From    string `json:"from"`
+	// Final means that the role was read as the server stopped, and that none has started since.
+	Final bool `json:"final,omitempty"`
+}
+
+// RoleOf returns the role in a status.
+func RoleOf(in model.Instance) Role {
+	primary := in.Writable || in.Role == model.RolePrimary && !in.Fenced
+	return Role{Epoch: in.Epoch, Primary: primary, From: in.Following}
+}
+
+func (r *Recorder) paused() bool {
+	cluster, err := dbhooks.ReadClusterInfo(r.cfg.Dir)
+	return err == nil && cluster.Paused
+}
+
+// Record stores the role for a restart during a pause. Outside a pause it deletes the record.
+func (r *Recorder) Record(role Role) error {
+	path := filepath.Join(r.cfg.Dir, FileName)
+	if !r.paused() {
+		_ = os.Remove(path) // usually absent
+		return nil
+	}
+	raw, err := json.Marshal(role)
+	if err != nil {
+		return err
+	}
+	return files.Ensure(path, raw, 0o600)
+}
+
+// lastRole returns the newest evidence of the role that a stopped server had during a pause.
+func (r *Recorder) lastRole(st datadir.State, cluster dbhooks.ClusterInfo) Role {
+	var role Role
+	raw, err := os.ReadFile(filepath.Join(r.cfg.Dir, FileName))
+	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
+		primary := st.Primary && !st.Fenced && st.Epoch >= cluster.Epoch
+		role = Role{Epoch: st.Epoch, Primary: primary, From: st.From}
+	}
+	changed := func(name string) time.Time {
+		file, err := os.Stat(filepath.Join(r.cfg.Dir, name))
+		if err != nil {
+			return time.Time{}
+		}
+		return file.ModTime()
+	}
+	at := changed(conf.FileName)
+	if role.Final || at.Before(changed(FileName)) || at.Before(changed(dbhooks.ClusterInfoFile)) {
+		return role
+	}
+	// The generated file replicates from nobody; anything else is from CONFIG REWRITE.
+	if lines, err := conf.Read(filepath.Join(r.cfg.Dir, conf.FileName)); err == nil && len(lines) > 0 {
+		d, replica := conf.Last(lines, "replicaof")
+		if !slices.Equal(d.Args, []string{conf.NobodyHost, conf.NobodyPort}) {
+			role.Primary = !replica
+		}
+	}
+	return role
+}
+
+// Arguments make a server that starts during a pause resume its role, since no agent will
+// assign one. They are not written to the configuration file, which outlives the pause.
+func (r *Recorder) Arguments(ctx context.Context, parameters map[string]string) []string {
+	st, err := r.dir.LoadState()
+	cluster, _ := dbhooks.ReadClusterInfo(r.cfg.Dir)
+	if err != nil || !cluster.Paused {
+		_ = r.Record(Role{}) // a later pause must not find this one's record
+		return nil
+	}
+	role := r.lastRole(st, cluster)
+	// Unless it was seen to stop as a replica, the server may have been promoted unobserved, and a
+	// resync would overwrite its writes.
+	mayResync := role.Final || !r.dir.HasFiles()
+	role.Final = false
+	if r.Record(role) != nil { // a full disk; the record must not vouch for the next process
+		_ = os.Truncate(filepath.Join(r.cfg.Dir, FileName), 0)
+	}
+	log, _ := r.dir.AOF.Files()
+	snapshot, _ := r.dir.Snapshot()
+	var args []string
+	switch host, port, err := net.SplitHostPort(role.From); {
+	// An empty primary would empty its replicas.
+	case role.Primary && r.dir.HasFiles() && !r.dialer.AnotherPrimary(ctx, cluster.Members):
+		args = []string{"--replicaof", "no", "one"}
+		if end, ok := r.dir.AOF.Reached(log); ok && end.Place == snapshot && aof.Wanted(parameters) {
+			return append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
+		}
+	case !role.Primary && mayResync && err == nil:
+		args = []string{"--replicaof", host, port}
+	}
+	if fromAOF, err := r.dir.StartsFromAOF(parameters); len(log) > 0 && !fromAOF && err == nil {
+		// The AOF falls behind from now on. No agent may be running to record that, and the next
+		// start would prefer it to a newer snapshot.
+		_ = r.dir.AOF.MarkClosed(log, snapshot) // marks are overwritten in place, even on a full disk
+	}
+	return args
+}

@@ -1,0 +1,246 @@
+package session
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/redis/internal/info"
+	"ferryman/dbhooks/redis/internal/option"
+	"ferryman/internal/host/hostname"
+	"ferryman/model"
+)
+
+// Dialer connects to the servers of the cluster.
+type Dialer struct {
+	cfg dbhooks.Config
+
+	passwords sync.Map // the password that each address accepted last
+}
+
+// New returns a Dialer.
+func New(cfg dbhooks.Config) *Dialer {
+	return &Dialer{cfg: cfg}
+}
+
+// LocalAddress returns the address at which the agent connects to the local server.
+func (d *Dialer) LocalAddress() string { return cmp.Or(d.cfg.Extra[option.Connect], d.cfg.Address) }
+
+// Reach connects to an instance of the cluster. During a password rotation the file and the servers
+// change at different times, so it falls back to the password that the instance accepted before.
+func (d *Dialer) Reach(ctx context.Context, addr string) (*Client, error) {
+	current := d.cfg.CurrentPassword()
+	accepted, _ := d.passwords.LoadOrStore(addr, d.cfg.Password)
+	c, err := d.ConnectWith(ctx, addr, current)
+	if err != nil || accepted == current {
+		return c, err
+	}
+	switch err := c.Probe(ctx); {
+	case err == nil:
+		d.passwords.Store(addr, current)
+	case strings.HasPrefix(err.Error(), "WRONGPASS"):
+		c.Close()
+		return d.ConnectWith(ctx, addr, accepted.(string))
+	}
+	return c, nil
+}
+
+// ConnectWith connects to an instance. The user and the CA are the same on all nodes.
+func (d *Dialer) ConnectWith(ctx context.Context, addr, password string) (*Client, error) {
+	network := "tcp"
+	if filepath.IsAbs(addr) {
+		network = "unix"
+	}
+	conn, err := hostname.Dial(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	if d.cfg.Extra[option.TLSCA] != "" && network == "tcp" {
+		secured, err := d.handshake(ctx, conn, addr)
+		if err != nil {
+			conn.Close()
+			return nil, handshakeError{err}
+		}
+		conn = secured
+	}
+	c := NewClient(conn, d.cfg.Username, password)
+	if d.cfg.Dir != "" && addr == d.LocalAddress() {
+		c.amend = d.nameSource
+	}
+	return c, nil
+}
+
+// handshakeError is a failure to set up TLS on a connection that was established.
+type handshakeError struct{ error }
+
+func (e handshakeError) Unwrap() error { return e.error }
+
+// handshake performs a TLS handshake on conn. It reads the files each time, so that a renewed
+// certificate takes effect immediately.
+func (d *Dialer) handshake(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
+	extra := d.cfg.Extra
+	raw, err := os.ReadFile(extra[option.TLSCA])
+	if err != nil {
+		return nil, fmt.Errorf("database.tls_ca_file: %w", err)
+	}
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	cfg := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: cmp.Or(extra[option.TLSServerName], host), MinVersion: tls.VersionTLS12}
+	if !cfg.RootCAs.AppendCertsFromPEM(raw) {
+		return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[option.TLSCA])
+	}
+	if extra[option.TLSCert] != "" {
+		own, err := tls.LoadX509KeyPair(extra[option.TLSCert], extra[option.TLSKey])
+		if err != nil {
+			return nil, fmt.Errorf("database.tls_cert_file and tls_key_file: %w", err)
+		}
+		cfg.Certificates = []tls.Certificate{own}
+	}
+	secured := tls.Client(conn, cfg)
+	if err := secured.HandshakeContext(ctx); err != nil {
+		return nil, fmt.Errorf("TLS with %s: %w", addr, err)
+	}
+	return secured, nil
+}
+
+// SourceHost returns the host to name in REPLICAOF.
+func SourceHost(ctx context.Context, host string) string {
+	if ips := hostname.Fallback(ctx, host); len(ips) > 0 {
+		return ips[0].String()
+	}
+	return host
+}
+
+// nameSource undoes SourceHost in a replica's INFO. Once the name has moved, the address remains,
+// so that the replica is seen to follow the wrong server.
+func (d *Dialer) nameSource(in info.Fields) {
+	ip, err := netip.ParseAddr(in["master_host"])
+	if err != nil || in.Upstream() == "" {
+		return
+	}
+	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // without it, no member has the address
+	if slices.Contains(cluster.Members, in.Upstream()) {
+		return
+	}
+	for _, member := range cluster.Members {
+		host, port, _ := net.SplitHostPort(member)
+		if port == in["master_port"] && slices.Contains(hostname.Remembered(host), ip) {
+			in["master_host"] = host
+		}
+	}
+}
+
+// Responds reports whether the server's main thread is working. Redis rejects a command that lacks
+// its argument before it checks for a login or a pause. A connection or a TLS handshake would prove
+// nothing, because the kernel or a proxy can provide those.
+func (d *Dialer) Responds(ctx context.Context) bool {
+	c, err := d.ConnectWith(ctx, d.LocalAddress(), "")
+	if err != nil {
+		return false
+	}
+	defer c.Disconnect()
+	defer context.AfterFunc(ctx, func() { c.conn.Close() })()
+	// The client library would first send HELLO, which a pause postpones.
+	if _, err := io.WriteString(c.conn, "*1\r\n$4\r\nECHO\r\n"); err != nil {
+		return false
+	}
+	var reply [1]byte
+	_, err = io.ReadFull(c.conn, reply[:])
+	return err == nil && reply[0] == '-'
+}
+
+// CheckBehindProxy returns an error if the agent connects through a forwarded address and nothing
+// listens behind it. A proxy then closes connections just as a server that refuses them does.
+func (d *Dialer) CheckBehindProxy(ctx context.Context) error {
+	if d.cfg.Extra[option.Connect] != "" || d.cfg.Bind() == d.cfg.Address {
+		return nil
+	}
+	conn, err := hostname.Dial(ctx, "tcp", d.cfg.Bind())
+	if err == nil {
+		conn.Close()
+	}
+	return err
+}
+
+// RestrictiveBind returns the server's bind setting if the server does not listen on its cluster
+// address. That is possible only if the agent connects through the Connect setting.
+func (d *Dialer) RestrictiveBind(ctx context.Context, db *Client) (string, error) {
+	if d.cfg.Extra[option.Connect] == "" {
+		return "", nil
+	}
+	c, err := d.Reach(ctx, d.cfg.Address)
+	if err == nil {
+		return "", c.Close()
+	}
+	if !IsNotListening(err) {
+		return "", nil // something is listening
+	}
+	set, err := db.ConfigGet(ctx, "bind").Result()
+	return set["bind"], err
+}
+
+// Source returns the INFO of the replication source. The credentials are the same on all nodes.
+func (d *Dialer) Source(ctx context.Context, from string) (info.Fields, error) {
+	if from == "" || from == d.cfg.Address {
+		return nil, fmt.Errorf("%w: source %q", model.ErrInvalid, from)
+	}
+	c, err := d.Reach(ctx, from)
+	if err != nil {
+		return nil, fmt.Errorf("replication source: %w", err)
+	}
+	defer c.Close()
+	in, err := c.QueryInfo(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("replication source %s: %w", from, err)
+	}
+	if in[info.Origin], err = getOrigin(ctx, c); err != nil {
+		return nil, fmt.Errorf("replication source %s: %w", from, err)
+	}
+	return in, nil
+}
+
+// AnotherPrimary reports whether a reachable member is a primary. The pause may have ended, or the
+// operator may have promoted a replica, while this host was down.
+func (d *Dialer) AnotherPrimary(ctx context.Context, members []string) bool {
+	return slices.ContainsFunc(members, func(address string) bool {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		in, err := d.Source(ctx, address) // fails for this node's own address
+		return err == nil && in.Master()
+	})
+}
+
+// UpdateMasterauth sets the replication password to the one that the primary accepts. It leaves
+// alone an adopted server that still replicates as another user.
+func (d *Dialer) UpdateMasterauth(ctx context.Context, db *Client, primary string) error {
+	if d.cfg.CurrentPassword() == "" {
+		return nil
+	}
+	c, err := d.Reach(ctx, primary)
+	if err != nil {
+		return nil // an unreachable primary says nothing about the password
+	}
+	defer c.Close()
+	if c.Probe(ctx) != nil {
+		return nil
+	}
+	set, err := db.ConfigGet(ctx, "masteruser").Result()
+	if err != nil || set["masteruser"] != d.cfg.Username {
+		return err
+	}
+	return db.ConfigSet(ctx, "masterauth", c.Options().Password).Err()
+}
