@@ -19,7 +19,7 @@ import (
 	"ferryman/systemd"
 )
 
-func agentCommand() *cobra.Command {
+func agentCommand(version string) *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "agent", Short: "Run the agent on this node", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -59,9 +59,9 @@ func agentCommand() *cobra.Command {
 			}
 			switch err := a.Run(c.Context()); {
 			case errors.Is(err, agent.ErrRestart):
-				return exitStatus{code: exitRestart}
+				return exitWith(exitRestart, nil)
 			case errors.Is(err, agent.ErrStopped):
-				return exitStatus{code: exitStay}
+				return exitWith(exitStay, nil)
 			case errors.Is(err, agent.ErrDeparted), errors.Is(err, agent.ErrCopy):
 				// systemd treats an exit before readiness as a failure, whatever the status.
 				_ = systemd.Ready()
@@ -72,7 +72,7 @@ func agentCommand() *cobra.Command {
 					fmt.Fprintln(c.ErrOrStderr(), "ferryman:", err)
 					return nil
 				}
-				return exitStatus{exitStay, err}
+				return exitWith(exitStay, err)
 			default:
 				return err
 			}

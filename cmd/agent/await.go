@@ -71,3 +71,12 @@ func canCommit(r model.Report) error {
 	return fmt.Errorf("%s is the primary of epoch %d, but writes are %s: %s; see `ferryman status`",
 		primaryOf(r), r.State.Primary.Epoch, w.Status, w.Reason)
 }
+
+// request submits r over a connection of its own, and prints a message once it is accepted.
+func (k *console) request(c *cobra.Command, r model.Request, format string, args ...any) error {
+	err := k.with(c, func(client *rpc.ControlClient) error { return k.submit(c, client, r) })
+	if err == nil {
+		say(c, format, args...)
+	}
+	return err
+}

@@ -69,13 +69,10 @@ func backupsListCommand() *cobra.Command {
 		Long: fmt.Sprintf(`Show the newest %d backups, the times that can be restored, and the last test restore.
 The cluster reads the repository after each backup and once an hour.`, model.MaxCatalogBackups),
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := v.check(); err != nil {
-				return err
-			}
 			return v.with(c, func(client *rpc.ControlClient) error {
 				if refresh {
 					request := model.Request{Kind: model.RequestListBackups, Second: second}
-					if _, err := v.runBackupRequest(c, client, request, 0); err != nil {
+					if _, err := runBackupRequest(c, &v.console, client, request, 0); err != nil {
 						return err
 					}
 				}
@@ -142,7 +139,7 @@ A full backup follows.`,
 			}
 			return k.with(c, func(client *rpc.ControlClient) error {
 				request := model.Request{Kind: model.RequestReclaimBackups, Owner: args[0], Second: second}
-				_, err := k.runBackupRequest(c, client, request, 0)
+				_, err := runBackupRequest(c, &k, client, request, 0)
 				if err == nil {
 					say(c, "this cluster owns the repository, and will take a full backup; see `ferryman status`")
 				}
@@ -159,16 +156,12 @@ func backupRequestCommand(use, short, long string, kind func() model.RequestKind
 	var noWait, second bool
 	c := &cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
+			request := model.Request{Kind: kind(), Second: second}
+			if noWait {
+				return k.request(c, request, "requested; see `ferryman status`")
+			}
 			return k.with(c, func(client *rpc.ControlClient) error {
-				request := model.Request{Kind: kind(), Second: second}
-				if noWait {
-					err := k.submit(c, client, request)
-					if err == nil {
-						say(c, "requested; see `ferryman status`")
-					}
-					return err
-				}
-				st, err := k.runBackupRequest(c, client, request, 0)
+				st, err := runBackupRequest(c, &k, client, request, 0)
 				if err == nil && st.Outcome.Result.Backup != nil {
 					_, err = fmt.Fprintln(c.OutOrStdout(), st.Outcome.Result.Backup.Backup)
 				}
@@ -191,8 +184,8 @@ var backupOps = map[model.RequestKind]model.Op{
 }
 
 // runBackupRequest submits a request and returns the step that fulfilled it. limit is as for await.
-func (k *console) runBackupRequest(
-	c *cobra.Command, client *rpc.ControlClient, request model.Request, limit time.Duration,
+func runBackupRequest(
+	c *cobra.Command, k *console, client *rpc.ControlClient, request model.Request, limit time.Duration,
 ) (done model.Step, err error) {
 	if err := k.submit(c, client, request); err != nil {
 		return done, err

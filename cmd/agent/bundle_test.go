@@ -67,7 +67,7 @@ source: {url: "https://kim:%[3]s@control.example.com", token_file: %[4]s}
 database: {engine: redis, address: "127.0.0.1:1", password_file: %[5]s}
 telemetry: {listen: "%[6]s"}
 `, dir, put("join", secrets["join-token"]+"\n"), secrets["url"], put("token", secrets["token"]+"\n"), put("password", secrets["password"]+"\n"), strings.TrimPrefix(metrics.URL, "http://")))
-	if code := run(t.Context(), []string{"init", "orders", "--config", conf}, strings.NewReader(""), io.Discard, os.Stderr); code != exitOK {
+	if code := run(t.Context(), "0.0.1", []string{"init", "orders", "--config", conf}, strings.NewReader(""), io.Discard, os.Stderr); code != exitOK {
 		t.Fatalf("init: got exit code %d", code)
 	}
 	for _, key := range []string{"ca.key", "node.key"} {
@@ -89,7 +89,7 @@ telemetry: {listen: "%[6]s"}
 	put("data/trust.json", `{"broken: "password": "`+secrets["parameter"])
 
 	var out, stderr bytes.Buffer
-	if code := run(t.Context(), []string{"debug", "bundle", "--config", conf, "--out", "-"}, strings.NewReader(""), &out, &stderr); code != exitOK {
+	if code := run(t.Context(), "0.0.1", []string{"debug", "bundle", "--config", conf, "--out", "-"}, strings.NewReader(""), &out, &stderr); code != exitOK {
 		t.Fatalf("got exit code %d: %s", code, stderr.String())
 	}
 	files := unpack(t, out.Bytes())
@@ -102,7 +102,7 @@ telemetry: {listen: "%[6]s"}
 		}
 	}
 	for name, want := range map[string]string{
-		"config.yaml": "name: n1", "versions.txt": "ferryman " + version, "journal.json": `"maxmemory": "1gb"`, "trust.json": "broken",
+		"config.yaml": "name: n1", "versions.txt": "ferryman 0.0.1", "journal.json": `"maxmemory": "1gb"`, "trust.json": "broken",
 		"guard/guard.log": "control.example.com/desired_state", "database.log": "AUTH failed", "metrics.txt": "/metrics", "readyz.txt": "/readyz",
 		"missing.txt": "local.json: no agent is listening on",
 	} {
@@ -124,7 +124,7 @@ func TestTheBundleOfAHostWhoseConfigurationIsBroken(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out, stderr bytes.Buffer
-	if code := run(t.Context(), []string{"debug", "bundle", "--config", conf, "--socket", conf + ".sock", "--out", "-"}, strings.NewReader(""), &out, &stderr); code != exitOK {
+	if code := run(t.Context(), "0.0.1", []string{"debug", "bundle", "--config", conf, "--socket", conf + ".sock", "--out", "-"}, strings.NewReader(""), &out, &stderr); code != exitOK {
 		t.Fatalf("got exit code %d: %s", code, stderr.String())
 	}
 	files := unpack(t, out.Bytes())

@@ -235,9 +235,6 @@ func certsShowCommand() *cobra.Command {
 	var o output
 	c := &cobra.Command{Use: "show", Short: "Show this node's certificate and its expiry date", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := o.check(); err != nil {
-				return err
-			}
 			if dir == "" {
 				cfg, err := loadConfig(path)
 				if err != nil {

@@ -37,7 +37,7 @@ func clustersCommand() *cobra.Command {
 			case c.Flags().Changed("fail-on") && (limit < 0 || fleet.Health(failOn) == fleet.HealthOK):
 				return usage("--fail-on %s: must be critical, stale, warning or busy", failOn)
 			}
-			if err := cmp.Or(out.check(), server.connect(timeout)); err != nil {
+			if err := server.connect(timeout); err != nil {
 				return err
 			}
 			ctx, cancel := context.WithTimeout(c.Context(), timeout)
@@ -61,7 +61,7 @@ func clustersCommand() *cobra.Command {
 				}
 			}
 			if err == nil && len(failing) > 0 {
-				err = exitStatus{exitFailed, fmt.Errorf("--fail-on %s: %s", failOn, strings.Join(failing, ", "))}
+				err = exitf(exitFailed, "--fail-on %s: %s", failOn, strings.Join(failing, ", "))
 			}
 			return err
 		}}

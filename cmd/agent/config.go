@@ -68,6 +68,3 @@ func configShowCommand() *cobra.Command {
 	configFlag(c, &path)
 	return c
 }
-
-// invalidInput wraps err with the exit status for an unreadable or invalid input file.
-func invalidInput(err error) error { return exitStatus{exitUsage, err} }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"syscall"
@@ -69,12 +68,28 @@ func (k *console) with(c *cobra.Command, f func(*rpc.ControlClient) error) error
 	return k.explain(c, path, f(client))
 }
 
+// within calls f with the deadline of --timeout.
+func (k *console) within(c *cobra.Command, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
+	defer cancel()
+	return f(ctx)
+}
+
 // call is like with, but limited by --timeout.
 func (k *console) call(c *cobra.Command, f func(context.Context, *rpc.ControlClient) error) error {
 	return k.with(c, func(client *rpc.ControlClient) error {
-		ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
-		defer cancel()
-		return f(ctx, client)
+		return k.within(c, func(ctx context.Context) error { return f(ctx, client) })
+	})
+}
+
+// withReport is like call, and also passes f the leader's report.
+func (k *console) withReport(c *cobra.Command, f func(context.Context, *rpc.ControlClient, model.Report) error) error {
+	return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+		report, err := client.Report(ctx)
+		if err != nil {
+			return err
+		}
+		return f(ctx, client, report)
 	})
 }
 
@@ -85,24 +100,24 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	case err == nil || errors.As(err, &status):
 		return err
 	case isNotListening(err):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status %s`, "+
-			"or pass its control_socket with --socket", errAbsent, path, agentUnit(k.config))}
+		return exitf(exitUnreachable, "%w on %s; check `systemctl status %s`, "+
+			"or pass its control_socket with --socket", errAbsent, path, agentUnit(k.config))
 	case errors.Is(err, fs.ErrPermission):
-		return exitStatus{exitUnreachable,
-			fmt.Errorf("user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group",
-				os.Geteuid(), errForbidden, path)}
+		return exitf(exitUnreachable,
+			"user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group",
+			os.Geteuid(), errForbidden, path)
 	case errors.Is(err, context.Canceled) && c.Context().Err() != nil:
-		return exitStatus{exitFailed, errors.New("interrupted")}
+		return exitf(exitFailed, "interrupted")
 	case errors.Is(err, context.DeadlineExceeded):
-		return exitStatus{exitUnreachable,
-			fmt.Errorf("no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)}
+		return exitf(exitUnreachable,
+			"no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)
 	case errors.Is(err, model.ErrRefused):
 		return model.TrimRefusal(err)
 	case errors.Is(err, model.ErrNotLeader):
-		return exitStatus{exitUnreachable, fmt.Errorf("no Raft leader is reachable; see `ferryman status`: %w", err)}
+		return exitf(exitUnreachable, "no Raft leader is reachable; see `ferryman status`: %w", err)
 	case errors.Is(err, model.ErrUnavailable):
-		return exitStatus{exitUnreachable,
-			fmt.Errorf("the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)}
+		return exitf(exitUnreachable,
+			"the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)
 	}
 	return err
 }

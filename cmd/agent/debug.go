@@ -14,11 +14,11 @@ import (
 	"ferryman/cmd/agent/internal/bundle"
 )
 
-func debugCommand() *cobra.Command {
-	return commandGroup("debug", "Collect diagnostic information", bundleCommand())
+func debugCommand(version string) *cobra.Command {
+	return commandGroup("debug", "Collect diagnostic information", bundleCommand(version))
 }
 
-func bundleCommand() *cobra.Command {
+func bundleCommand(version string) *cobra.Command {
 	var k console
 	var path string
 	c := &cobra.Command{Use: "bundle", Short: "Create a support bundle, without secrets", Args: cobra.NoArgs,

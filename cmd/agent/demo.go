@@ -46,7 +46,7 @@ func demodbCommand() *cobra.Command {
 	return &cobra.Command{Use: "demodb", Hidden: true, DisableFlagParsing: true,
 		RunE: func(c *cobra.Command, args []string) error {
 			if code := demodb.Main(c.Context(), args, c.OutOrStdout(), c.ErrOrStderr()); code != 0 {
-				return exitStatus{code: code}
+				return exitWith(code, nil)
 			}
 			return nil
 		}}

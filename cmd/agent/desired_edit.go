@@ -72,16 +72,14 @@ func (e *desiredEditor) open(c *cobra.Command, change func() error) error {
 		return usage("the desired state cannot be published from here; "+
 			"run `%s --out FILE`, then %s", c.CommandPath(), how)
 	}
-	return e.with(c, func(client *rpc.ControlClient) (err error) {
-		e.cmd, e.client, e.path = c, client, cfg.Source.File
-		if e.before, err = e.report(c, client); err != nil {
-			return err
-		}
-		if err = change(); err == nil || errors.Is(err, errAwaitsApproval) {
+	return e.withReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
+		e.cmd, e.client, e.path, e.before = c, client, cfg.Source.File, r
+		err := change()
+		if err == nil || errors.Is(err, errAwaitsApproval) {
 			return err
 		}
 		// A file error here must not be explained as an error of the agent's socket.
-		return exitStatus{exitCode(err), err}
+		return exitWith(exitCode(err), err)
 	})
 }
 

@@ -146,7 +146,7 @@ func (k check) run(ctx context.Context, match *regexp.Regexp, out io.Writer) err
 	}
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", passed, failed, skipped)
 	if failed > 0 {
-		return exitStatus{exitFailed, errors.New("the engine failed the conformance tests")}
+		return exitf(exitFailed, "the engine failed the conformance tests")
 	}
 	return nil
 }

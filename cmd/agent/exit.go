@@ -27,35 +27,30 @@ const (
 	exitStay        = model.ExitStay
 )
 
-// exitDescription pairs an exit status with its description.
-type exitDescription struct {
+// exitStatuses is the table of exit statuses in the help, the man page and the reference.
+var exitStatuses = []struct {
 	code int
 	text string
-}
-
-// exitStatuses returns the table of exit statuses that the help topic prints.
-func exitStatuses() []exitDescription {
-	return []exitDescription{
-		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
-		{exitFailed, "the operation failed. `rollout status`: the rollout was rolled back, halted or " +
-			"superseded, a preflight check failed, or --watch timed out. `clusters --fail-on`: a cluster " +
-			"needs attention"},
-		{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
-		{exitUnreachable, "the agent or the Raft leader is unreachable"},
-		{exitRefused, "the cluster refused the request; nothing was changed"},
-		{exitPending, "with --check, the command would change something, but nothing was changed. `upgrade` and " +
-			"`rollout status --watch`: a major upgrade is rehearsed and needs approval"},
-		{exitRestart, "`ferryman agent` only: the supervisor should restart the agent"},
-		{exitStay, "`ferryman agent` only: do not restart the agent; " +
-			"its node left the cluster or an operator ran `ferryman stop`"},
-	}
+}{
+	{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
+	{exitFailed, "the operation failed. `rollout status`: the rollout was rolled back, halted or " +
+		"superseded, a preflight check failed, or --watch timed out. `clusters --fail-on`: a cluster " +
+		"needs attention"},
+	{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
+	{exitUnreachable, "the agent or the Raft leader is unreachable"},
+	{exitRefused, "the cluster refused the request; nothing was changed"},
+	{exitPending, "with --check, the command would change something, but nothing was changed. `upgrade` and " +
+		"`rollout status --watch`: a major upgrade is rehearsed and needs approval"},
+	{exitRestart, "`ferryman agent` only: the supervisor should restart the agent"},
+	{exitStay, "`ferryman agent` only: do not restart the agent; " +
+		"its node left the cluster or an operator ran `ferryman stop`"},
 }
 
 // exitCodesTopic is `ferryman help exit-codes`.
 func exitCodesTopic() *cobra.Command {
 	var text strings.Builder
 	text.WriteString("Exit codes of ferryman, for scripts:\n\n")
-	for _, m := range exitStatuses() {
+	for _, m := range exitStatuses {
 		fmt.Fprintf(&text, "  %2d  %s\n", m.code, m.text)
 	}
 	return &cobra.Command{Use: "exit-codes", Short: "Exit codes and their meanings", Long: strings.TrimRight(text.String(), "\n")}
@@ -76,10 +71,19 @@ func (e exitStatus) Error() string {
 
 func (e exitStatus) Unwrap() error { return e.err }
 
-// usage returns a command-line error.
-func usage(format string, args ...any) error {
-	return exitStatus{exitUsage, fmt.Errorf(format, args...)}
+// exitWith returns err with an exit status. A nil err prints no message.
+func exitWith(code int, err error) error { return exitStatus{code, err} }
+
+// exitf is like exitWith, for an error that fmt.Errorf formats.
+func exitf(code int, format string, args ...any) error {
+	return exitStatus{code, fmt.Errorf(format, args...)}
 }
+
+// usage returns a command-line error.
+func usage(format string, args ...any) error { return exitf(exitUsage, format, args...) }
+
+// invalidInput wraps err with the exit status for an unreadable or invalid input file.
+func invalidInput(err error) error { return exitStatus{exitUsage, err} }
 
 // exitCode returns the exit status for an error that is not an exitStatus.
 func exitCode(err error) int {

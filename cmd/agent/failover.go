@@ -35,11 +35,7 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 			if len(args) > 0 {
 				r.Node = args[0]
 			}
-			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				report, err := client.Report(ctx)
-				if err != nil {
-					return err
-				}
+			return k.withReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
 				if err := checkFailoverAllowed(report, r); err != nil {
 					return err
 				}
@@ -47,7 +43,7 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 					return err
 				}
 				say(c, "failover requested; waiting for a primary that accepts writes")
-				return k.awaitFailover(c, client, report, r.Node)
+				return awaitFailover(c, &k, client, report, r.Node)
 			})
 		}}
 	k.flags(c)
@@ -60,8 +56,8 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 const failoverWait = 30 * time.Second
 
 // awaitFailover waits until a primary can commit, which must be the named node if there is one.
-func (k *console) awaitFailover(
-	c *cobra.Command, client *rpc.ControlClient, before model.Report, named string,
+func awaitFailover(
+	c *cobra.Command, k *console, client *rpc.ControlClient, before model.Report, named string,
 ) error {
 	old, limit := before.State.Primary, failoverWait
 	if old.Lease != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 // guardCommand runs the fencing watchdog. The agent or the watchdog's systemd unit starts it.
-func guardCommand() *cobra.Command {
+func guardCommand(version string) *cobra.Command {
 	var path string
 	var standby bool
 	c := &cobra.Command{Use: "guard", Short: "Run the fencing watchdog, which fences the primary when its lease expires",

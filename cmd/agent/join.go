@@ -73,7 +73,7 @@ known to the api-server.`,
 			}
 			token, err := identity.ParseToken(text)
 			if err != nil {
-				return exitStatus{exitUsage, err}
+				return invalidInput(err)
 			}
 			if cfg.JoinTokenFile != "" {
 				if err := keepToken(cfg.JoinTokenFile, token, path); err != nil {

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -60,19 +59,12 @@ because the host knows them.`,
 			case reserve && !r.Revoke && !isTerminal(c.InOrStdin()): // a revocation must not wait
 				return usage("removing the reserve makes the major upgrade final; confirm with --yes")
 			case !agreed(c, "Remove "+r.Node+" anyway?"):
-				return exitStatus{exitFailed, errors.New("nothing was changed")}
+				return errDeclined
 			}
-			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if err := submitRequest(ctx, client, r); err != nil {
-					return err
-				}
-				if r.Revoke {
-					say(c, "%s was revoked; change the database passwords now, because that host knows them", r.Node)
-					return nil
-				}
-				say(c, "%s is leaving the cluster; run `ferryman status --watch` to see the progress", r.Node)
-				return nil
-			})
+			if r.Revoke {
+				return k.request(c, r, "%s was revoked; change the database passwords now, because that host knows them", r.Node)
+			}
+			return k.request(c, r, "%s is leaving the cluster; run `ferryman status --watch` to see the progress", r.Node)
 		}}
 	k.flags(c)
 	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")

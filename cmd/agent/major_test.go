@@ -196,30 +196,43 @@ func TestScriptsApproveOnlyWhatTheyName(t *testing.T) {
 
 func TestHandBackWaitsForMajorUpgrade(t *testing.T) {
 	t.Parallel()
-	late := inPhase(model.MajorUndone, model.PartReverted).State
-	late.Major.Nodes = map[model.NodeID]model.MajorStage{"c": model.StageObsolete}
-	for text, s := range map[string]model.State{
-		"rollout abort":   inPhase(model.MajorRehearsed, model.PartOpen).State,
-		"release-reserve": inPhase(model.MajorReversible, model.PartComplete).State,
-		"on all nodes":    late,
+	members := map[model.NodeID]model.Member{"c": {ID: "c", Name: "n3"}}
+	at := time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
+	for _, tt := range []struct {
+		major *model.MajorUpgrade
+		want  string // in the refusal
+	}{
+		{nil, ""},
+		{&model.MajorUpgrade{Phase: model.MajorComplete, Reserve: "c", Fenced: at, Committed: at}, ""},
+		{&model.MajorUpgrade{Phase: model.MajorRehearsed, Reserve: "c"}, "rollout abort"},
+		{&model.MajorUpgrade{Phase: model.MajorReversible, Reserve: "c", Fenced: at, Committed: at}, "release-reserve"},
+		{&model.MajorUpgrade{Phase: model.MajorUndone, Reserve: "c", Fenced: at, Committed: at,
+			Nodes: map[model.NodeID]model.MajorStage{"c": model.StageObsolete}}, "on all nodes"},
 	} {
-		checkExit(t, text, checkNoMajorUpgrade(s), exitRefused, text)
-	}
-	for _, s := range []model.State{{}, inPhase(model.MajorComplete, model.PartComplete).State} {
-		checkExit(t, "no upgrade is open", checkNoMajorUpgrade(s), exitOK, "")
+		err := checkNoMajorUpgrade(model.State{Major: tt.major, Members: members})
+		if tt.want == "" && err != nil || tt.want != "" && (!errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), tt.want)) {
+			t.Errorf("%+v: got %v, want %q in a refusal", tt.major, err, tt.want)
+		}
 	}
 }
 
 func TestReserveIsNoSwitchoverCandidate(t *testing.T) {
 	t.Parallel()
-	r := inPhase(model.MajorReversible, model.PartComplete)
-	r.State.Members["c"] = model.Member{ID: "c", Name: "n3", Want: model.WantActive, Services: []model.Service{{Slot: "db"}}}
+	at := time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
+	r := model.Report{State: model.State{
+		Major:   &model.MajorUpgrade{Phase: model.MajorReversible, Reserve: "c", Fenced: at, Committed: at},
+		Primary: model.Primary{Node: "a", Slot: "db", Epoch: 1},
+		Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"},
+			"c": {ID: "c", Name: "n3", Want: model.WantActive, Services: []model.Service{{Slot: "db"}}}},
+	}}
 	r.View.Nodes = map[model.NodeID]model.NodeView{"c": {Known: true, Reachable: true, Status: model.NodeStatus{
 		Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Unit: model.UnitState{Active: true},
 			Instance: model.Instance{Running: true, Healthy: true, Role: model.RoleReplica, Streaming: true, Epoch: 1}}},
 	}}}
 	for _, named := range [][]string{nil, {"n3"}} {
 		_, err := switchoverCandidate(r, named)
-		checkExit(t, strings.Join(named, ""), err, exitRefused, "is the reserve")
+		if !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), "is the reserve") {
+			t.Errorf("switchover %v: got %v, want a refusal", named, err)
+		}
 	}
 }

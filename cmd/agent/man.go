@@ -31,7 +31,7 @@ func writeMan(w io.Writer, root *cobra.Command) error {
 		}
 	}
 	fmt.Fprintf(&b, ".SH EXIT STATUS\n")
-	for _, m := range exitStatuses() {
+	for _, m := range exitStatuses {
 		fmt.Fprintf(&b, ".TP\n%d\n%s\n", m.code, roff(m.text))
 	}
 	fmt.Fprintf(&b, ".SH ENVIRONMENT\n.TP\n.B %s\nPath of the agent's control socket.\n"+

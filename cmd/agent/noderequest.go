@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -33,26 +34,18 @@ func (n *nodeRequest) flags(c *cobra.Command) {
 
 // run checks the request, has it confirmed, submits it and waits for the result.
 func (n *nodeRequest) run(
-	c *cobra.Command, node string, confirm func(model.Report, model.Member) error,
+	c *cobra.Command, node string, ask func(model.Report, model.Member) error,
 ) error {
 	request := model.Request{Kind: n.kind, Node: node, Reason: n.reason, Slot: n.slot}
-	return n.with(c, func(client *rpc.ControlClient) error {
-		if n.cancel {
-			request.Kind = n.cancelKind
-			err := n.submit(c, client, request)
-			if err == nil {
-				say(c, "the %s of %s is cancelled; an operation that is already running on the node "+
-					"will finish", c.Name(), node)
-			}
-			return err
-		}
-		before, err := n.report(c, client)
-		if err != nil {
-			return err
-		}
+	if n.cancel {
+		request.Kind = n.cancelKind
+		return n.request(c, request, "the %s of %s is cancelled; an operation that is already running on the node "+
+			"will finish", c.Name(), node)
+	}
+	return n.withReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
 		m, err := checkNodeRequest(before, request)
 		if err == nil && !n.yes {
-			err = confirm(before, m)
+			err = ask(before, m)
 		}
 		if err == nil {
 			err = n.submit(c, client, request)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
@@ -24,19 +25,19 @@ const (
 // output is the -o flag of a command.
 type output struct{ form string }
 
+// flags adds -o, which is checked before the command runs.
 func (o *output) flags(c *cobra.Command) {
+	forms := []string{formTable, formJSON, formYAML}
 	c.Flags().StringVarP(&o.form, "output", "o", formTable, "table, json or yaml")
 	_ = c.RegisterFlagCompletionFunc("output", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-		return []string{formTable, formJSON, formYAML}, cobra.ShellCompDirectiveNoFileComp
+		return forms, cobra.ShellCompDirectiveNoFileComp
 	}) // fails only if the flag is undefined or already registered
-}
-
-func (o *output) check() error {
-	switch o.form {
-	case formTable, formJSON, formYAML:
+	c.PreRunE = func(*cobra.Command, []string) error {
+		if !slices.Contains(forms, o.form) {
+			return usage("-o %s: must be table, json or yaml", o.form)
+		}
 		return nil
 	}
-	return usage("-o %s: must be table, json or yaml", o.form)
 }
 
 // write writes data as JSON or YAML.

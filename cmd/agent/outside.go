@@ -74,7 +74,7 @@ func (o *apiReader) connect(timeout time.Duration) (err error) {
 }
 
 func (o *apiReader) show(c *cobra.Command, v *viewer, p page) error {
-	if err := o.check(c, v); err != nil {
+	if err := o.check(c); err != nil {
 		return err
 	}
 	if err := o.connect(v.timeout); err != nil {
@@ -111,9 +111,9 @@ func (o *apiReader) show(c *cobra.Command, v *viewer, p page) error {
 		return err
 	}
 	if r.stale {
-		return exitStatus{exitUnreachable,
-			fmt.Errorf("this status is %s old: the cluster has no Raft leader, or the leader cannot reach %s",
-				r.age, o.redactedURL())}
+		return exitf(exitUnreachable,
+			"this status is %s old: the cluster has no Raft leader, or the leader cannot reach %s",
+			r.age, o.redactedURL())
 	}
 	return nil
 }
@@ -204,8 +204,8 @@ func (o *apiReader) invalidFile(generation uint64) error {
 		time.Since(o.invalidSince) < invalidFor {
 		return nil
 	}
-	return exitStatus{exitRefused, fmt.Errorf("desired state generation %d was not found, and the "+
-		"api-server cannot use the desired state file: %s", generation, o.desired.Error)}
+	return exitf(exitRefused, "desired state generation %d was not found, and the "+
+		"api-server cannot use the desired state file: %s", generation, o.desired.Error)
 }
 
 // publishedFile describes the server's file. An invalid one is pending until invalidFor has passed.
@@ -217,7 +217,7 @@ func (o *apiReader) publishedFile() fleet.Desired {
 	return file
 }
 
-func (o *apiReader) check(c *cobra.Command, v *viewer) error {
+func (o *apiReader) check(c *cobra.Command) error {
 	switch named := c.Flags().Changed("cluster"); {
 	case o.url == "" && named:
 		return usage("--cluster requires --api-server")
@@ -228,25 +228,25 @@ func (o *apiReader) check(c *cobra.Command, v *viewer) error {
 	case c.Flags().Changed("socket"):
 		return usage("--socket cannot be used with --api-server")
 	}
-	return v.check()
+	return nil
 }
 
 // explain adds advice to an error from the api-server.
 func (o *apiReader) explain(err error) error {
 	switch {
 	case errors.Is(err, source.ErrUnauthorized):
-		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
+		return exitf(exitRefused, "the api-server requires a valid token in --token-file: %w", err)
 	case errors.Is(err, model.ErrUnsupported):
-		return exitStatus{exitFailed,
-			fmt.Errorf("the api-server at that URL does not store the cluster's status; run `ferryman "+
-				"status` on a node: %w", err)}
+		return exitf(exitFailed,
+			"the api-server at that URL does not store the cluster's status; run `ferryman "+
+				"status` on a node: %w", err)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("%w; name the CA of the api-server's certificate with --ca-file", err)
 	case errors.Is(err, source.ErrNoReport):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w; the Raft leader sends the cluster's status "+
-			"within seconds of its election, if its source.url points to this api-server", err)}
+		return exitf(exitUnreachable, "%w; the Raft leader sends the cluster's status "+
+			"within seconds of its election, if its source.url points to this api-server", err)
 	case errors.Is(err, model.ErrInvalid):
-		return exitStatus{exitFailed, err} // not a usage error
+		return exitWith(exitFailed, err) // not a usage error
 	}
 	return err
 }

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"ferryman/agent/rpc"
 	"ferryman/internal/text/render"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -100,10 +100,8 @@ func awaitSettled(
 				return report, ""
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollEvery) {
 			return report, last
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

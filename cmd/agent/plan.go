@@ -23,7 +23,7 @@ func planCommand() *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("file") {
-				return v.planFile(c, file)
+				return planFile(c, &v, file)
 			}
 			return v.show(c, page{table: render.Plan, data: func(r model.Report) any { return r.Decision }})
 		},
@@ -33,10 +33,7 @@ func planCommand() *cobra.Command {
 	return c
 }
 
-func (v *viewer) planFile(c *cobra.Command, name string) error {
-	if err := v.check(); err != nil {
-		return err
-	}
+func planFile(c *cobra.Command, v *viewer, name string) error {
 	raw, err := readDocument(c, name)
 	if err != nil {
 		return err
@@ -49,24 +46,20 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 	if source.Signed(raw) {
 		envelope = raw
 	}
-	return v.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-		r, err := client.Report(ctx)
-		if err != nil {
-			return err
-		}
+	return v.withReport(c, func(ctx context.Context, client *rpc.ControlClient, r model.Report) error {
 		p, err := preview.New(r, doc, envelope)
 		if err != nil {
 			return err
 		}
 		p.Check(ctx, client)
-		if err := v.printPreview(c.OutOrStdout(), r, p); err != nil || len(p.Blockers) == 0 {
+		if err := printPreview(c.OutOrStdout(), v, r, p); err != nil || len(p.Blockers) == 0 {
 			return err
 		}
 		return fmt.Errorf("%w: the rollout would be blocked: %s", model.ErrRefused, p.Blockers[0])
 	})
 }
 
-func (v *viewer) printPreview(out io.Writer, r model.Report, p preview.Preview) error {
+func printPreview(out io.Writer, v *viewer, r model.Report, p preview.Preview) error {
 	if v.form != formTable {
 		return v.write(out, p)
 	}

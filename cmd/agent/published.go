@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -74,7 +73,7 @@ func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error
 		}
 	}
 	rejected := func(format string, args ...any) (bool, error) {
-		return false, exitStatus{exitRefused, fmt.Errorf(format, args...)}
+		return false, exitf(exitRefused, format, args...)
 	}
 	switch refused := render.Refused(r.State); {
 	case file.Pending != "":
@@ -85,8 +84,8 @@ func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error
 	case file.Digest == accepted.Digest && file.Digest != "", file.Generation > w.generation:
 		return false, nil
 	case w.expected.Digest != "" && accepted.Document.Generation > w.generation:
-		return false, exitStatus{exitFailed, fmt.Errorf("%s is not in effect: the cluster has accepted the "+
-			"newer generation %d", file.File, accepted.Document.Generation)}
+		return false, exitf(exitFailed, "%s is not in effect: the cluster has accepted the "+
+			"newer generation %d", file.File, accepted.Document.Generation)
 	case file.Digest != "" && file.Generation == w.generation && accepted.Document.Generation > w.generation:
 		return false, nil // a later generation was published elsewhere, so the content cannot be compared
 	case file.Digest != "" && !accepted.Implicit:

@@ -92,7 +92,7 @@ func TestReportsCannotControlTheTerminal(t *testing.T) {
 		"rollout status --watch --cluster c"} {
 		for _, form := range []string{formTable, formJSON, formYAML} {
 			var out bytes.Buffer
-			run(t.Context(), append(strings.Fields(command), "-o", form, "--api-server", server.URL), nil, &out, &out)
+			run(t.Context(), "0.0.1", append(strings.Fields(command), "-o", form, "--api-server", server.URL), nil, &out, &out)
 			if got := out.String(); !strings.Contains(got, "title") || strings.ContainsAny(got, "\x1b\a\u009b\r\b\x7f") ||
 				form != formYAML && strings.Contains(got, "\u202e") {
 				t.Errorf("%s -o %s printed %q", command, form, got)

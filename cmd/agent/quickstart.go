@@ -253,7 +253,7 @@ func (q *quickStart) meetCluster(ctx context.Context) (err error) {
 		return err
 	}
 	if q.token, err = identity.ParseToken(q.Token); err != nil {
-		return exitStatus{exitUsage, err}
+		return invalidInput(err)
 	}
 	if err := q.fetchInvitation(ctx, false); err != nil {
 		return err

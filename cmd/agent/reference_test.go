@@ -31,13 +31,13 @@ func TestReference(t *testing.T) {
 		desired.jsonSchema("Ferryman desired state"))
 
 	sections := glossaryTables(t)
-	sections["commands"] = commandSections(newRoot())
+	sections["commands"] = commandSections(newRoot(""))
 	sections["agent"], sections["server"] = agent.rows, server.rows
 	sections["desired"] = desired.rows
 	sections["metrics"] = metricRows(t, "agent/telemetry")
 	sections["fleet"] = metricRows(t, "apiserver")
 	sections["patroni"] = metricRows(t, "agent/guard")
-	for _, status := range exitStatuses() {
+	for _, status := range exitStatuses {
 		sections["exits"] += tableRow(fmt.Sprint(status.code), status.text)
 	}
 	for name, text := range sections {

@@ -25,17 +25,11 @@ or only the one that --slot names.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return n.run(c, args[0], func(r model.Report, m model.Member) error {
-				if !isTerminal(c.InOrStdin()) {
-					return usage("reinit replaces the data on %s; pass --yes to confirm", m.Name)
-				}
 				question := fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, primaryOf(r))
 				if r.State.Topology != nil {
 					question = fmt.Sprintf("Rebuild %s on %s from the other nodes?", cmp.Or(n.slot, "all services"), m.Name)
 				}
-				if !agreed(c, question) {
-					return errDeclined
-				}
-				return nil
+				return confirm(c, question, "reinit replaces the data on "+m.Name+"; pass --yes to confirm")
 			})
 		},
 	}

@@ -23,6 +23,7 @@ import (
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/quickstart"
 	"ferryman/internal/engines/engine"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -136,11 +137,7 @@ func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 	if err := m.Host.CheckConfig(m.ConfigPath); err != nil {
 		return false, err
 	}
-	err = r.with(r.cmd, func(client *rpc.ControlClient) error {
-		report, err := r.report(r.cmd, client)
-		if err != nil {
-			return err
-		}
+	err = r.withReport(r.cmd, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
 		desired, err := json.Marshal(report.State.Accepted)
 		if err != nil {
 			return err
@@ -171,7 +168,7 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 		self, _ := report.State.Member(r.node)
 		if _, none := switchoverCandidate(report, nil); report.State.Primary.Node == self.ID && (none == nil || !r.force) {
 			// The candidate may begin its own relocation at the same moment.
-			if err := r.switchOver(c, nil, r.yes, false); err != nil {
+			if err := switchOver(c, &r.console, nil, r.yes, false); err != nil {
 				if aborted++; aborted >= len(report.State.Members) || errors.Is(err, errDeclined) || c.Context().Err() != nil {
 					return err
 				}
@@ -195,9 +192,7 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 		if err := errors.Join(err, r.submit(c, client, away)); err != nil {
 			return err
 		}
-		select { // so that two hosts do not collide again
-		case <-time.After(rand.N(4 * announcementTime)):
-		case <-c.Context().Done():
+		if !wait.Sleep(c.Context(), rand.N(4*announcementTime)) { // so that two hosts do not collide again
 			return c.Context().Err()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -39,7 +40,7 @@ func (*rerun) done(c *cobra.Command, format string, args ...any) error {
 // pending ends a check that found something to do.
 func (*rerun) pending(c *cobra.Command, format string, args ...any) error {
 	fmt.Fprintf(c.OutOrStdout(), "would "+format+"\n", args...)
-	return exitStatus{code: exitPending}
+	return exitWith(exitPending, nil)
 }
 
 // ownCertificate returns the certificate in dir, if there is one. It is an error if that is for
@@ -81,9 +82,7 @@ func whenLeaderReady(ctx context.Context, c *cobra.Command, client *rpc.ControlC
 			said = true
 			say(c, "waiting for the agent to start and for a Raft leader")
 		}
-		select {
-		case <-time.After(pollEvery):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollEvery) {
 			return err
 		}
 	}

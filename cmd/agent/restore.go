@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"regexp"
@@ -68,18 +69,15 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 				return usage("--repository applies only to --into; to create a cluster from another repository, " +
 					"use backups.bootstrap.repository")
 			}
-			return r.with(c, func(client *rpc.ControlClient) error {
-				switch {
-				case r.cancel:
-					err := r.submit(c, client, model.Request{Kind: model.RequestCancelRestore, Reason: r.reason})
-					if err == nil {
-						say(c, "the restore is cancelled; the cluster keeps its data")
-					}
-					return err
-				case r.into != "":
-					return r.restoreInto(c, client)
-				}
-				return r.restoreCluster(c, client)
+			switch {
+			case r.cancel:
+				return r.request(c, model.Request{Kind: model.RequestCancelRestore, Reason: r.reason},
+					"the restore is cancelled; the cluster keeps its data")
+			case r.into != "":
+				return r.with(c, func(client *rpc.ControlClient) error { return r.restoreInto(c, client) })
+			}
+			return r.withReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
+				return r.restoreCluster(c, client, before)
 			})
 		}}
 	r.flags(c)
@@ -166,11 +164,7 @@ func parseXID(text string) (uint64, error) {
 	return xid, nil
 }
 
-func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) error {
-	before, err := r.report(c, client)
-	if err != nil {
-		return err
-	}
+func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, before model.Report) error {
 	backups, err := findBackups(before.State, r.second)
 	if err != nil {
 		return err
@@ -201,14 +195,12 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) e
 	if preview.NeedsEmpty {
 		question = "Load the backup into cluster "
 	}
-	switch {
-	case err != nil || r.dry:
+	if err == nil && !r.dry && !r.yes {
+		err = confirm(c, question+model.ClusterName(before.State.Cluster)+"?",
+			"restore changes the data of the whole cluster; pass --yes to confirm")
+	}
+	if err != nil || r.dry {
 		return err
-	case r.yes:
-	case !isTerminal(c.InOrStdin()):
-		return usage("restore changes the data of the whole cluster; pass --yes to confirm")
-	case !agreed(c, question+model.ClusterName(before.State.Cluster)+"?"):
-		return errDeclined
 	}
 	if before, err = r.report(c, client); err != nil {
 		return err

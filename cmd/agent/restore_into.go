@@ -32,7 +32,7 @@ const archiveTime = time.Minute
 func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) error {
 	cfg, err := loadConfig(r.config)
 	if err != nil {
-		return exitStatus{exitCode(err), err}
+		return exitWith(exitCode(err), err)
 	}
 	db, err := cfg.Service(r.slot)
 	if err != nil {
@@ -77,8 +77,8 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	say(c, "restoring backup %s (finished %s) into %s", base.ID, render.Timestamp(base.Ended), dir)
 	point, err := copier.Restore(c.Context(), dir, progress, note)
 	if err != nil {
-		return exitStatus{exitFailed, fmt.Errorf("the restore failed, and anything in %s is incomplete: %w",
-			dir, r.copyError(err))}
+		return exitf(exitFailed, "the restore failed, and anything in %s is incomplete: %w",
+			dir, r.copyError(err))
 	}
 	say(c, "%s has been restored from %s", dir, point)
 	return nil
@@ -177,7 +177,7 @@ func (r *restorer) awaitArchive(c *cobra.Command, client *rpc.ControlClient, db 
 		return
 	}
 	request := model.Request{Kind: model.RequestListBackups, Second: r.second}
-	if _, err := r.runBackupRequest(c, client, request, archiveTime); err != nil {
+	if _, err := runBackupRequest(c, &r.console, client, request, archiveTime); err != nil {
 		say(c, "warning: the latest changes may not be in the WAL archive: %s", model.Brief(err.Error()))
 	}
 }
@@ -189,7 +189,7 @@ func (r *restorer) copyError(err error) error {
 	if r.repository != "" {
 		err = errors.New(strings.ReplaceAll(err.Error(), "`ferryman backups list`", "the list that --dry-run prints"))
 	}
-	return exitStatus{code, model.AdviseFor(r.second, err)}
+	return exitWith(code, model.AdviseFor(r.second, err))
 }
 
 // copyReporters returns functions that print a Copier's progress and notes.

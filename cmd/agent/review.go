@@ -10,6 +10,7 @@ import (
 
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/review"
+	"ferryman/model"
 )
 
 func reviewCommand() *cobra.Command {
@@ -21,15 +22,8 @@ remedy for each risk. Host names are resolved on this host only, so run the comm
 
 The command changes nothing, and exits with 1 if it finds a risk.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := o.check(); err != nil {
-				return err
-			}
 			findings := []review.Finding{}
-			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				report, err := client.Report(ctx)
-				if err != nil {
-					return err
-				}
+			err := k.withReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
 				local, err := client.Local(ctx)
 				findings = append(append(findings, review.Cluster(report)...), review.Names(ctx, report, local.Status.Name,
 					func(ctx context.Context, name string) ([]netip.Addr, error) {
@@ -49,7 +43,7 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 				}
 			}
 			if err == nil && len(findings) > 0 {
-				return exitStatus{code: exitFailed}
+				return exitWith(exitFailed, nil)
 			}
 			return err
 		}}

@@ -170,21 +170,21 @@ func (w *watchedRollout) notStarted(r model.Report) (bool, error) {
 		w.started = true
 		return false, nil
 	case refused != nil && r.View.Source.Generation == w.generation:
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
+		return true, exitf(exitRefused, "generation %d was rejected: %s", w.generation, refused.Reason)
 	case accepted > w.generation:
-		return true, exitStatus{exitFailed,
-			fmt.Errorf("desired state generation %d will not be rolled out: the newer generation %d is "+
+		return true, exitf(exitFailed,
+			"desired state generation %d will not be rolled out: the newer generation %d is "+
 				"already in effect",
-				w.generation, accepted)}
+			w.generation, accepted)
 	case accepted < w.generation && w.invalid != nil && w.invalid(w.generation) != nil:
 		return true, w.invalid(w.generation)
 	case refused == nil:
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
 		// An unparsable document has no generation, and the source has been polled since the watch
 		// began.
-		return true, exitStatus{exitRefused,
-			fmt.Errorf("desired state generation %d was not found, and the newest desired state was rejected: %s",
-				w.generation, refused.Reason)}
+		return true, exitf(exitRefused,
+			"desired state generation %d was not found, and the newest desired state was rejected: %s",
+			w.generation, refused.Reason)
 	}
 	return true, nil
 }
@@ -203,7 +203,7 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 		return err != nil, err
 	}
 	if why := r.State.CancelledPromotion(); why != "" {
-		return true, exitStatus{exitFailed, errors.New(why)}
+		return true, exitWith(exitFailed, errors.New(why))
 	}
 	if decides, err := w.watchMajor(r); decides {
 		return err != nil, err
@@ -222,7 +222,7 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 				return true, rolloutResult(old)
 			}
 		}
-		return true, exitStatus{exitFailed, fmt.Errorf("the rollout was superseded; see `ferryman rollout history`")}
+		return true, exitf(exitFailed, "the rollout was superseded; see `ferryman rollout history`")
 	}
 	switch {
 	case now == nil:
@@ -243,9 +243,9 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 		if part.Status != model.PartHalted {
 			continue
 		}
-		return true, exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is halted: %s: %s\n"+
+		return true, exitf(exitFailed, "the rollout of generation %d is halted: %s: %s\n"+
 			"once the cause is fixed, `ferryman rollout continue` retries; `ferryman rollout abort` rolls back",
-			now.Generation, p, model.Brief(part.Reason))}
+			now.Generation, p, model.Brief(part.Reason))
 	}
 	return false, nil
 }
@@ -266,8 +266,8 @@ func checkNotRejected(r model.Report) error {
 	if refused == nil {
 		return nil
 	}
-	return exitStatus{exitRefused,
-		fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
+	return exitf(exitRefused,
+		"the newest desired state was rejected, and nothing was changed: %s", refused.Reason)
 }
 
 // rolloutResult returns an error unless all parts of a finished rollout are complete.
@@ -287,6 +287,6 @@ func rolloutResult(r model.Rollout) error {
 	if len(bad) == 0 {
 		return nil
 	}
-	return exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is not complete: %s",
-		r.Generation, strings.Join(bad, "; "))}
+	return exitf(exitFailed, "the rollout of generation %d is not complete: %s",
+		r.Generation, strings.Join(bad, "; "))
 }

@@ -102,11 +102,9 @@ func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, bef
 		if back.Status == model.WayBackIncomplete || u.acceptLoss {
 			question, request.AcceptLoss = "Return to "+back.Version+", and lose whatever the reserve lacks?", true
 		}
-		if !isTerminal(c.InOrStdin()) {
-			return usage("undoing a major upgrade stops the primary and clones all other nodes; confirm with --yes")
-		}
-		if !agreed(c, question) {
-			return errDeclined
+		if err := confirm(c, question,
+			"undoing a major upgrade stops the primary and clones all other nodes; confirm with --yes"); err != nil {
+			return err
 		}
 	}
 	if err := u.submit(c, client, request); err != nil {
@@ -156,7 +154,7 @@ func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, bef
 func endOfUndo(before, now *model.MajorUpgrade) (bool, error) {
 	switch {
 	case now.ID != before.ID:
-		return true, exitStatus{exitFailed, errors.New("another major upgrade has begun; see `ferryman events`")}
+		return true, exitf(exitFailed, "another major upgrade has begun; see `ferryman events`")
 	case now.Undo == nil || before.Undo != nil && now.Undo.At.Equal(before.Undo.At): // an older report
 		return false, nil
 	case now.In(model.MajorChecking, model.MajorUndoing):
@@ -170,8 +168,8 @@ func checkUndone(m *model.MajorUpgrade) error {
 	if m.In(model.MajorUndone) {
 		return nil
 	}
-	return exitStatus{exitFailed, fmt.Errorf("the major upgrade was not undone, and the cluster stays on %s: %s",
-		m.To.Target.Version, m.Reason)}
+	return exitf(exitFailed, "the major upgrade was not undone, and the cluster stays on %s: %s",
+		m.To.Target.Version, m.Reason)
 }
 
 // progressLog prints each line of progress once.
@@ -209,12 +207,8 @@ cloned from the primary and becomes a replica again. Its old data are preserved 
 until you remove them with "ferryman set-aside". Only a backup then leads back to the old
 version, without the writes made since the upgrade.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return k.with(c, func(client *rpc.ControlClient) error {
-				r, err := k.report(c, client)
-				if err == nil {
-					err = checkRequest(r, request)
-				}
-				if err != nil {
+			return k.withReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
+				if err := checkRequest(r, request); err != nil {
 					return err
 				}
 				back := r.WayBack()
@@ -243,8 +237,8 @@ version, without the writes made since the upgrade.`,
 
 // errAwaitsApproval is the result of a command that has followed a major upgrade through its
 // rehearsal.
-var errAwaitsApproval = exitStatus{exitPending, errors.New("the major upgrade is rehearsed and needs your approval; " +
-	"nothing has been stopped\n`ferryman rollout continue` upgrades; `ferryman rollout abort` cancels")}
+var errAwaitsApproval = exitf(exitPending, "the major upgrade is rehearsed and needs your approval; "+
+	"nothing has been stopped\n`ferryman rollout continue` upgrades; `ferryman rollout abort` cancels")
 
 // watchMajor reports whether a major upgrade, instead of the rollout's parts, decides the watch.
 // The watch then ends if err is set, and otherwise goes on.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,7 +13,7 @@ import (
 )
 
 // scheduleSwitchover implements `switchover [NODE] --at TIME`.
-func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string, yes bool) error {
+func scheduleSwitchover(c *cobra.Command, k *console, args []string, at string, yes bool) error {
 	due, err := when.Parse(at, time.Now())
 	if err != nil {
 		return usage("--at: %w", err)
@@ -21,12 +22,8 @@ func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string,
 	if len(args) > 0 {
 		request.Node = args[0]
 	}
-	return k.with(c, func(client *rpc.ControlClient) error {
-		r, err := k.report(c, client)
-		if err != nil {
-			return err
-		}
-		if err := confirmDifferences(c, r, request.Node, yes); err != nil {
+	return k.withReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
+		if err := confirmSwitchover(c, differences(r, request.Node), yes); err != nil {
 			return err
 		}
 		if err := k.submit(c, client, request); err != nil {
@@ -38,16 +35,5 @@ func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string,
 			say(c, "warning: if the switchover were due now, it would be %v", err)
 		}
 		return nil
-	})
-}
-
-// cancelSwitchover implements `switchover --cancel`.
-func (k *console) cancelSwitchover(c *cobra.Command) error {
-	return k.with(c, func(client *rpc.ControlClient) error {
-		err := k.submit(c, client, model.Request{Kind: model.RequestCancelSwitchover})
-		if err == nil {
-			say(c, "the scheduled switchover is cancelled")
-		}
-		return err
 	})
 }

@@ -20,9 +20,6 @@ func setAsideCommand() *cobra.Command {
 	var o output
 	c := &cobra.Command{Use: "set-aside", Short: "List or remove preserved data directories on this host", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := o.check(); err != nil {
-				return err
-			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				all, err := listPreserved(ctx, client)
 				switch {

@@ -77,7 +77,7 @@ stops nothing. With --check, it only lists what it would change.`,
 					return fmt.Errorf("setup: %w", err)
 				}
 				if pending {
-					return exitStatus{code: exitPending}
+					return exitWith(exitPending, nil)
 				}
 				return nil
 			}

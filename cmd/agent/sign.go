@@ -177,7 +177,7 @@ read standard input.`,
 			}
 			doc, signers, err := keys.Open(raw, name)
 			if errors.Is(err, source.ErrUntrusted) {
-				return exitStatus{exitFailed, fmt.Errorf("%s: %w", name, err)}
+				return exitf(exitFailed, "%s: %w", name, err)
 			}
 			if err != nil {
 				return invalidInput(err)

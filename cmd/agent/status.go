@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -26,7 +25,7 @@ The command exits with 3 if the report is stale.`,
 			err := v.show(c, page{table: render.Status, data: statusData, overview: true})
 			var status exitStatus
 			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch && !v.outside.requested(c) {
-				return v.showLocal(c, err)
+				return showLocal(c, &v, err)
 			}
 			return err
 		}}
@@ -50,7 +49,7 @@ type localStatus struct {
 }
 
 // showLocal prints the local node's view after the request to the leader failed with why.
-func (v *viewer) showLocal(c *cobra.Command, why error) error {
+func showLocal(c *cobra.Command, v *viewer, why error) error {
 	var local rpc.LocalReport
 	err := v.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
 		local, err = withoutSecrets(client.Local(ctx))
@@ -62,19 +61,19 @@ func (v *viewer) showLocal(c *cobra.Command, why error) error {
 	case errors.Is(err, errForbidden):
 		return err
 	case err != nil:
-		return exitStatus{exitUnreachable, fmt.Errorf("the local agent is running but not responding; "+
-			"check its log and `systemctl status ferryman`: %w", err)}
+		return exitf(exitUnreachable, "the local agent is running but not responding; "+
+			"check its log and `systemctl status ferryman`: %w", err)
 	}
-	view := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State,
+	own := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State,
 		Leader: local.Leader.Name, LeaderContact: local.LeaderContact}
 	out := c.OutOrStdout()
 	if v.form == formTable {
-		err = render.Local(out, view, renderStyle(out))
+		err = render.Local(out, own, renderStyle(out))
 	} else {
-		err = v.write(out, localStatus{Writes: view.Writes(), Missing: view.Missing(), Local: local})
+		err = v.write(out, localStatus{Writes: own.Writes(), Missing: own.Missing(), Local: local})
 	}
 	if err != nil {
 		return err
 	}
-	return exitStatus{exitUnreachable, fmt.Errorf("no leader of the Raft cluster is reachable; this is the local view of %s", local.Status.Name)}
+	return exitf(exitUnreachable, "no leader of the Raft cluster is reachable; this is the local view of %s", local.Status.Name)
 }

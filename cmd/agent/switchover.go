@@ -43,11 +43,11 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 			case dry && (timed || cancel):
 				return usage("--dry-run cannot be combined with --at or --cancel")
 			case cancel:
-				return k.cancelSwitchover(c)
+				return k.request(c, model.Request{Kind: model.RequestCancelSwitchover}, "the scheduled switchover is cancelled")
 			case timed && at != "now":
-				return k.scheduleSwitchover(c, args, at, yes)
+				return scheduleSwitchover(c, &k, args, at, yes)
 			}
-			return k.switchOver(c, args, yes, dry)
+			return switchOver(c, &k, args, yes, dry)
 		},
 	}
 	k.flags(c)
@@ -59,14 +59,10 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 	return c
 }
 
-func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) error {
-	return k.with(c, func(client *rpc.ControlClient) error {
-		before, err := k.report(c, client)
-		if err != nil {
-			return err
-		}
+func switchOver(c *cobra.Command, k *console, args []string, yes, dry bool) error {
+	return k.withReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
 		var to string
-		err = k.within(c, func(ctx context.Context) (err error) {
+		err := k.within(c, func(ctx context.Context) (err error) {
 			to, err = checkedCandidate(ctx, client, before, args)
 			return err
 		})
@@ -78,7 +74,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 				return previewSwitchover(ctx, c.OutOrStdout(), client, before, to)
 			})
 		}
-		if err := confirmImmediate(c, before, to, yes); err != nil {
+		if err := confirmSwitchover(c, immediateWarnings(before, to), yes); err != nil {
 			return err
 		}
 		request := model.Request{Kind: model.RequestSwitchover, Node: to}
@@ -86,7 +82,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 			return err
 		}
 		say(c, "switching over from %s to %s", primaryOf(before), to)
-		return k.awaitSwitchover(c, client, before, to)
+		return awaitSwitchover(c, k, client, before, to)
 	})
 }
 
@@ -130,7 +126,7 @@ func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, 
 	if v.Unchecked != "" {
 		text += "not checked: " + preview.NotMade(to, v.Unchecked) + "\n"
 	}
-	for _, warning := range append(differences(r, to), interruptions(r, to)...) {
+	for _, warning := range immediateWarnings(r, to) {
 		text += "warning: " + warning + "\n"
 	}
 	_, err = io.WriteString(w, text)
@@ -174,17 +170,7 @@ func rehearseSwitchover(r model.Report, to string) (model.Decision, error) {
 	return first, nil
 }
 
-// confirmDifferences warns of what will work differently on the new primary, and asks to go on.
-func confirmDifferences(c *cobra.Command, r model.Report, to string, yes bool) error {
-	return confirmSwitchover(c, differences(r, to), yes)
-}
-
-// confirmImmediate also warns of the work that a switchover would interrupt now, which says nothing
-// about a scheduled one.
-func confirmImmediate(c *cobra.Command, r model.Report, to string, yes bool) error {
-	return confirmSwitchover(c, append(differences(r, to), interruptions(r, to)...), yes)
-}
-
+// confirmSwitchover prints the warnings, if there are any, and asks whether to go on.
 func confirmSwitchover(c *cobra.Command, warnings []string, yes bool) error {
 	for _, warning := range warnings {
 		say(c, "warning: %s", warning)
@@ -193,6 +179,12 @@ func confirmSwitchover(c *cobra.Command, warnings []string, yes bool) error {
 		return errDeclined
 	}
 	return nil
+}
+
+// immediateWarnings adds to the differences the work that a switchover would interrupt now, which
+// says nothing about a scheduled one.
+func immediateWarnings(r model.Report, to string) []string {
+	return append(differences(r, to), interruptions(r, to)...)
 }
 
 // differences returns what a switchover to the named node will lose or change.
@@ -255,18 +247,11 @@ func rebuildOf(s model.State, id model.NodeID) model.Op {
 	return ""
 }
 
-// within calls f with the deadline of --timeout.
-func (k *console) within(c *cobra.Command, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
-	defer cancel()
-	return f(ctx)
-}
-
 func primaryOf(r model.Report) string { return r.State.Members[r.State.Primary.Node].Name }
 
 // awaitSwitchover waits until the new primary can commit or the switchover has been aborted.
-func (k *console) awaitSwitchover(
-	c *cobra.Command, client *rpc.ControlClient, before model.Report, to string,
+func awaitSwitchover(
+	c *cobra.Command, k *console, client *rpc.ControlClient, before model.Report, to string,
 ) error {
 	policy := before.State.Policy()
 	limit := k.timeout + policy.SwitchoverTimeout.Std() + policy.WriteBudget.Std()
@@ -307,11 +292,11 @@ func endOfSwitchover(before, now model.Report, to string) (over bool, err error)
 	case now.State.Primary.Epoch > before.State.Primary.Epoch && primaryOf(now) == to:
 		return true, nil
 	case why != "" && now.State.Primary.Node == before.State.Primary.Node:
-		return true, exitStatus{exitFailed, errors.New(why)}
+		return true, exitWith(exitFailed, errors.New(why))
 	case why != "":
 		why = ": " + why
 	}
-	return true, exitStatus{exitFailed, fmt.Errorf("after the switchover the primary is %s, not %s%s", primaryOf(now), to, why)}
+	return true, exitf(exitFailed, "after the switchover the primary is %s, not %s%s", primaryOf(now), to, why)
 }
 
 // switchoverCandidate returns the switchover candidate: the named node if it is eligible, or else

@@ -60,7 +60,7 @@ func TestSwitchoverWarnsOfInterruptedWork(t *testing.T) {
 		var c cobra.Command
 		var out strings.Builder
 		c.SetErr(&out)
-		if err := confirmImmediate(&c, r, "n2", true); err != nil {
+		if err := confirmSwitchover(&c, immediateWarnings(r, "n2"), true); err != nil {
 			t.Errorf("%s: got %v, want --yes to proceed", name, err)
 		}
 		if strings.Count(out.String(), "warning: ") != len(tt.want) {

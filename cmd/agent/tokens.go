@@ -27,14 +27,7 @@ func certsTokensCommand() *cobra.Command {
 	var o output
 	c := &cobra.Command{Use: "tokens", Short: "List or revoke unused join tokens", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := o.check(); err != nil {
-				return err
-			}
-			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				report, err := client.Report(ctx)
-				if err != nil {
-					return err
-				}
+			return k.withReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
 				open := listTokens(report.State, time.Now())
 				switch {
 				case o.form != formTable:

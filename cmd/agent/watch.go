@@ -63,9 +63,6 @@ func (v *viewer) show(c *cobra.Command, p page) error {
 	if v.outside.requested(c) {
 		return v.outside.show(c, v, p)
 	}
-	if err := v.check(); err != nil {
-		return err
-	}
 	if v.watch {
 		return v.with(c, func(client *rpc.ControlClient) error { return v.follow(c, p, client.Report) })
 	}
@@ -131,7 +128,7 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 		select {
 		case <-ctx.Done():
 			if failure != nil && v.outside.url != "" && c.Context().Err() == nil {
-				return exitStatus{exitUnreachable, fmt.Errorf("gave up after %s: %w", v.timeout, failure)}
+				return exitf(exitUnreachable, "gave up after %s: %w", v.timeout, failure)
 			}
 			return v.interruptedResult(c, p)
 		case <-time.After(watchEvery):
@@ -160,13 +157,13 @@ func (v *viewer) interruptedResult(c *cobra.Command, p page) error {
 	case p.done == nil:
 		return nil // a watch without an end condition cannot fail
 	case c.Context().Err() != nil:
-		return exitStatus{exitFailed, errors.New("interrupted")}
+		return exitf(exitFailed, "interrupted")
 	}
 	what := "the rollout did not finish"
 	if p.unfinished != nil {
 		what = p.unfinished()
 	}
-	return exitStatus{exitFailed, fmt.Errorf("%s within %s; see `ferryman rollout status`", what, v.timeout)}
+	return exitf(exitFailed, "%s within %s; see `ferryman rollout status`", what, v.timeout)
 }
 
 // next draws the page again, over the previous one if live is set.

@@ -47,11 +47,7 @@ func (w requestCommand) command() *cobra.Command {
 				w.about(&r, args)
 			}
 			if dry {
-				return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-					report, err := client.Report(ctx)
-					if err != nil {
-						return err
-					}
+				return k.withReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
 					return w.dry(c.OutOrStdout(), report, r.Node)
 				})
 			}
@@ -111,6 +107,18 @@ func agreed(c *cobra.Command, question string) bool {
 	var answer string
 	_, _ = fmt.Fscanln(c.InOrStdin(), &answer) // no answer means no
 	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
+}
+
+// confirm asks for a confirmation that only --yes can replace. Without a terminal it fails with
+// advice.
+func confirm(c *cobra.Command, question, advice string) error {
+	switch {
+	case !isTerminal(c.InOrStdin()):
+		return usage("%s", advice)
+	case !agreed(c, question):
+		return errDeclined
+	}
+	return nil
 }
 
 // say prints a message to stderr; data go to stdout.
