@@ -18,14 +18,14 @@ import (
 
 // mayNameEngines lists the path prefixes that may refer to a particular engine, besides its folder.
 var mayNameEngines = []string{
-	"internal/engines/builtin/",    // the registration
-	"agent/config/engine_names.go", // released constants
-	"agent/patroni/",               // imports a Patroni configuration
-	"cmd/agent/import_ndb.go",      // imports an NDB configuration
-	"agent/sentinel/",              // speaks the Redis Sentinel protocol
-	"agent/hooks/hook.go",          // runs hooks like the programs of custom engines
-	"cmd/agent/engine.go",          // tests custom engines
-	"cmd/agent/demo.go", "demo/", "internal/sandbox/",
+	"internal/engines/builtin/",          // the registration
+	"agent/config/engine_names.go",       // released constants
+	"agent/patroni/",                     // imports a Patroni configuration
+	cmd + "commands/setup/import_ndb.go", // imports an NDB configuration
+	"agent/sentinel/",                    // speaks the Redis Sentinel protocol
+	"agent/hooks/hook.go",                // runs hooks like the programs of custom engines
+	cmd + "commands/setup/engine.go",     // tests custom engines
+	cmd + "commands/servers/demo.go", "demo/", "internal/sandbox/",
 	"scripts/", "test/",
 }
 

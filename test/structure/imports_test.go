@@ -23,6 +23,9 @@ const pg = "dbhooks/postgres/internal/"
 // rd is the parent folder of the Redis engine's packages.
 const rd = "dbhooks/redis/internal/"
 
+// cmd is the parent folder of the command line's packages.
+const cmd = "cmd/agent/internal/"
+
 // folders is the table of docs/DESIGN.md, section 3: which folders of the module each one may
 // import, besides the standard library. A row names only rows above it, so that imports point
 // downwards. Fakes are for tests: no row names them.
@@ -343,35 +346,76 @@ var folders = []struct {
 		"dbhooks/ndb", "demo/port", "internal/fleet", "internal/wait",
 	}},
 	{"demo", []string{"internal/sandbox"}},
-	{"cmd/agent/internal/edit", []string{"model", "agent/source"}},
-	{"cmd/agent/internal/when", nil},
-	{"cmd/agent/internal/release", []string{"model"}},
-	{"cmd/agent/internal/review", []string{"model", "internal/engines/builtin", "internal/text/render"}},
-	{"cmd/agent/internal/account", nil},
-	{"cmd/agent/internal/quickstart", []string{
-		"model", "agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", "dbhooks",
-		"cmd/agent/internal/account", "internal/engines/engine", "internal/engines/builtin", "internal/wait",
+
+	{cmd + "cli", []string{
+		"agent/config", "agent/rpc", "agent/setup", "internal/text/render", "internal/wait", "model",
 	}},
-	{"cmd/agent/internal/bundle", []string{
-		"model", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/text/render",
-		"upgrade/install", "dbhooks", "internal/text/redact",
+	{cmd + "support/account", nil},
+	{cmd + "support/bundle", []string{
+		"agent", "agent/config", "agent/installer", "agent/rpc", "dbhooks", "internal/text/redact",
+		"internal/text/render", "model", "upgrade/install",
 	}},
-	{"cmd/agent/internal/importer", []string{
-		"agent/patroni", "dbhooks", "dbhooks/ndb/importer",
+	{cmd + "support/edit", []string{"agent/source", "model"}},
+	{cmd + "support/host", []string{
+		"agent", "agent/config", "agent/installer", "agent/setup", "internal/engines/builtin", "upgrade/install",
 	}},
-	{"cmd/agent/internal/preview", []string{
-		"model", "agent/plan", "agent/rpc", "agent/source", "agent/state", "cmd/agent/internal/edit",
-		"internal/engines/engine", "internal/engines/builtin", "internal/text/render", "upgrade",
+	{cmd + "support/importer", []string{"agent/patroni", "dbhooks", "dbhooks/ndb/importer"}},
+	{cmd + "support/preview", []string{
+		"agent/plan", "agent/rpc", "agent/source", "agent/state", cmd + "support/edit",
+		"internal/engines/builtin", "internal/engines/engine", "internal/text/render", "model", "upgrade",
 	}},
-	{"cmd/agent", []string{
-		"internal/engines/engine", "dbhooks/ndb/importer", "internal/engines/database", "internal/engines/handback",
-		"internal/fleet", "internal/text/redact",
-		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engines/builtin",
-		"model", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/text/render",
-		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
-		"cmd/agent/internal/account", "cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
-		"cmd/agent/internal/quickstart", "cmd/agent/internal/release", "cmd/agent/internal/review",
+	{cmd + "support/quickstart", []string{
+		"agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", cmd + "support/account",
+		"dbhooks", "internal/engines/builtin", "internal/engines/engine", "internal/wait", "model",
 	}},
+	{cmd + "support/release", []string{"model"}},
+	{cmd + "support/review", []string{"internal/engines/builtin", "internal/text/render", "model"}},
+	{cmd + "support/switchover", []string{
+		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
+		"model", "upgrade",
+	}},
+	{cmd + "support/view", []string{
+		"agent/rpc", "agent/source", cmd + "cli", "internal/fleet", "internal/text/redact",
+		"internal/text/render", "model",
+	}},
+	{cmd + "support/when", nil},
+	{cmd + "commands/changes", []string{
+		"agent", "agent/config", "agent/installer", "agent/rpc", "agent/setup", "agent/source", "agent/state",
+		"agent/text", "apiserver", cmd + "cli", cmd + "support/edit", cmd + "support/host",
+		cmd + "support/preview", cmd + "support/quickstart", cmd + "support/release", cmd + "support/switchover",
+		cmd + "support/view", "internal/engines/engine", "internal/fleet", "internal/text/render",
+		"internal/wait", "model",
+	}},
+	{cmd + "commands/monitoring", []string{
+		"agent/rpc", cmd + "cli", cmd + "support/bundle", cmd + "support/review", cmd + "support/view",
+		"internal/fleet", "internal/text/render", "model",
+	}},
+	{cmd + "commands/operations", []string{
+		"agent", "agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/switchover",
+		cmd + "support/when", "internal/text/render", "model",
+	}},
+	{cmd + "commands/recovery", []string{
+		"agent", "agent/cluster", "agent/config", "agent/plan", "agent/rpc", "agent/source", "agent/state",
+		cmd + "cli", cmd + "support/host", cmd + "support/view", cmd + "support/when",
+		"internal/engines/database", "internal/text/render", "model", "upgrade/install",
+	}},
+	{cmd + "commands/servers", []string{
+		"agent", "agent/config", "agent/installer", "agent/setup", "agent/telemetry", "apiserver", cmd + "cli",
+		cmd + "support/host", "dbhooks/demodb", "demo", "internal/engines/engine", "internal/text/redact",
+		"model", "systemd",
+	}},
+	{cmd + "commands/setup", []string{
+		"agent", "agent/cluster", "agent/config", "agent/identity", "agent/patroni", "agent/plan", "agent/rpc",
+		"agent/setup", "agent/source", cmd + "cli", cmd + "support/account", cmd + "support/host",
+		cmd + "support/importer", cmd + "support/quickstart", "dbhooks", "dbhooks/conformance", "dbhooks/exec",
+		"dbhooks/ndb/importer", "internal/engines/builtin", "internal/engines/database",
+		"internal/engines/engine", "internal/engines/handback", "internal/text/render", "internal/wait", "model",
+	}},
+	{cmd + "commands", []string{
+		cmd + "cli", cmd + "commands/changes", cmd + "commands/monitoring", cmd + "commands/operations",
+		cmd + "commands/recovery", cmd + "commands/servers", cmd + "commands/setup",
+	}},
+	{"cmd/agent", []string{cmd + "commands"}},
 
 	{"test/internal/harness", []string{"model", "agent/state", "dbhooks/redis", "internal/sandbox"}},
 	{"test/internal/random", nil},
@@ -380,6 +424,12 @@ var folders = []struct {
 	{"scripts/lab/delay", nil},
 	{"scripts/aliases", nil},
 	{"scripts/stages", nil},
+}
+
+// commandPackages may use the library of the command line.
+var commandPackages = []string{
+	cmd + "cli", cmd + "commands", cmd + "commands/changes", cmd + "commands/monitoring", cmd + "commands/operations",
+	cmd + "commands/recovery", cmd + "commands/servers", cmd + "commands/setup", cmd + "support/switchover", cmd + "support/view",
 }
 
 // modules says which folders may import each module of others. Tests may import any that is listed.
@@ -406,12 +456,12 @@ var modules = map[string][]string{
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", rd + "session", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
-	"github.com/spf13/cobra":                    {"cmd/agent"},
+	"github.com/spf13/cobra":                    commandPackages,
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleet/fleetstore"},
-	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
+	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", cmd + "cli", cmd + "support/edit"},
 	"golang.org/x/sys":                          {"internal/host/dirwatch", "agent/guard", "agent/rpc", "internal/engines/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
-	"golang.org/x/term":                         {"cmd/agent"},
+	"golang.org/x/term":                         {cmd + "cli", cmd + "commands/servers", cmd + "commands/setup"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/members/peers"},
 	"google.golang.org/protobuf":                {"agent/rpc"},

@@ -1,0 +1,126 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+// PollEvery is how often a command that waits for a result asks for the leader's report.
+const PollEvery = 100 * time.Millisecond
+
+// ErrStillWaiting means that await reached its limit.
+var ErrStillWaiting = errors.New("still waiting")
+
+// Report returns the leader's report, within --timeout.
+func (k *Console) Report(c *cobra.Command, client *rpc.ControlClient) (model.Report, error) {
+	ctx, cancel := context.WithTimeout(c.Context(), k.Timeout)
+	defer cancel()
+	return client.Report(ctx)
+}
+
+// Submit sends a request to the agent, within --timeout.
+func (k *Console) Submit(c *cobra.Command, client *rpc.ControlClient, r model.Request) error {
+	return k.Within(c, func(ctx context.Context) error { return SubmitRequest(ctx, client, r) })
+}
+
+// Await polls until done reports true, and returns the last report with done's error. It keeps
+// polling across leader changes. An explicit --timeout replaces limit; zero means no limit.
+func (k *Console) Await(c *cobra.Command, client *rpc.ControlClient, limit time.Duration,
+	done func(model.Report) (bool, error),
+) (last model.Report, err error) {
+	if c.Flags().Changed("timeout") {
+		limit = k.Timeout
+	}
+	var expired <-chan time.Time
+	if limit > 0 {
+		expired = time.After(limit)
+	}
+	for answered := time.Now(); ; {
+		if r, err := k.Report(c, client); err == nil {
+			last, answered = r, time.Now()
+			if finished, err := done(r); finished {
+				return last, err
+			}
+		} else if time.Since(answered) > time.Minute {
+			return last, err
+		}
+		select {
+		case <-time.After(PollEvery):
+		case <-c.Context().Done():
+			return last, c.Context().Err()
+		case <-expired:
+			return last, fmt.Errorf("%w after %s", ErrStillWaiting, limit)
+		}
+	}
+}
+
+// CanCommit returns nil if the recorded primary can commit, and otherwise the reason.
+func CanCommit(r model.Report) error {
+	r.Writes = model.Writes{} // the leader may have assessed the previous primary
+	w := r.AssessWrites()
+	if w.Status == model.WritesAvailable || w.Code == model.CodeReadOnlyDefault {
+		return nil
+	}
+	return fmt.Errorf("%s is the primary of epoch %d, but writes are %s: %s; see `ferryman status`",
+		PrimaryOf(r), r.State.Primary.Epoch, w.Status, w.Reason)
+}
+
+// SubmitAndSay submits r over a connection of its own, and prints a message once it is accepted.
+func (k *Console) SubmitAndSay(c *cobra.Command, r model.Request, format string, args ...any) error {
+	err := k.With(c, func(client *rpc.ControlClient) error { return k.Submit(c, client, r) })
+	if err == nil {
+		Say(c, format, args...)
+	}
+	return err
+}
+
+// AwaitSettled polls until pending returns "" or ctx is done, and returns the last results.
+func AwaitSettled(
+	ctx context.Context, client *rpc.ControlClient, pending func(model.Report) string,
+) (model.Report, string) {
+	last := "the Raft leader is not responding"
+	for {
+		report, err := client.Report(ctx)
+		if err == nil {
+			if last = pending(report); last == "" {
+				return report, ""
+			}
+		}
+		if !wait.Sleep(ctx, PollEvery) {
+			return report, last
+		}
+	}
+}
+
+// PausePending describes the activity that may still modify a database.
+func PausePending(r model.Report) string {
+	var pending []string
+	for _, st := range r.State.Ledger {
+		if st.Open() && !st.Op.ByLeader() {
+			pending = append(pending, fmt.Sprintf("%s is running on %s", st.Op, r.State.Members[st.Node].Name))
+		}
+	}
+	for id, m := range r.State.Members {
+		switch v := r.View.Nodes[id]; {
+		case m.Witness || m.Lost:
+		case !v.Reachable:
+			pending = append(pending, m.Name+" is unreachable")
+		case !v.Status.Paused:
+			pending = append(pending, m.Name+" has not confirmed the pause")
+		}
+	}
+	slices.Sort(pending)
+	return strings.Join(pending, ", ")
+}
+
+func PrimaryOf(r model.Report) string { return r.State.Members[r.State.Primary.Node].Name }

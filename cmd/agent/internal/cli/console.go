@@ -1,0 +1,137 @@
+// Package cli provides what all commands need: the connection to the local agent, common flags,
+// output, confirmations and exit statuses.
+package cli
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"syscall"
+	"time"
+
+	"ferryman/agent/config"
+	"ferryman/agent/rpc"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+// DefaultTimeout is the default of --timeout.
+const DefaultTimeout = 10 * time.Second
+
+// Console is a command's connection to the local agent.
+type Console struct {
+	socket     string
+	ConfigFile string
+	Timeout    time.Duration
+}
+
+// AddFlags adds the flags of every command that contacts the agent.
+func (k *Console) AddFlags(c *cobra.Command) {
+	c.Flags().StringVar(&k.socket, "socket", "",
+		"the agent's control socket (default: $"+SocketEnv+", or control_socket in agent.yaml)")
+	ConfigFlag(c, &k.ConfigFile)
+	c.Flags().DurationVar(&k.Timeout, "timeout", DefaultTimeout, "how long to wait for a response")
+}
+
+// SocketPath returns the path of the control socket.
+func (k *Console) SocketPath(c *cobra.Command) (string, error) {
+	switch {
+	case k.Timeout <= 0:
+		return "", Usage("--timeout %s: must be positive", k.Timeout)
+	case k.socket != "":
+		return k.socket, nil
+	case os.Getenv(SocketEnv) != "" && !c.Flags().Changed("instance"):
+		return os.Getenv(SocketEnv), nil
+	}
+	cfg, err := LoadConfig(k.ConfigFile)
+	if err == nil {
+		return cfg.ControlSocket, nil
+	}
+	if c.Flags().Changed("config") {
+		return "", err
+	}
+	// The agent may be running even if its configuration is invalid or unreadable.
+	return config.InstanceOf(k.ConfigFile).Default().ControlSocket, nil
+}
+
+// With calls f with a connection to the agent, and adds advice to its error.
+func (k *Console) With(c *cobra.Command, f func(*rpc.ControlClient) error) error {
+	path, err := k.SocketPath(c)
+	if err != nil {
+		return err
+	}
+	client, err := rpc.DialControl(path)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return k.explain(c, path, f(client))
+}
+
+// Within calls f with the deadline of --timeout.
+func (k *Console) Within(c *cobra.Command, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(c.Context(), k.Timeout)
+	defer cancel()
+	return f(ctx)
+}
+
+// Call is like with, but limited by --timeout.
+func (k *Console) Call(c *cobra.Command, f func(context.Context, *rpc.ControlClient) error) error {
+	return k.With(c, func(client *rpc.ControlClient) error {
+		return k.Within(c, func(ctx context.Context) error { return f(ctx, client) })
+	})
+}
+
+// WithReport is like call, and also passes f the leader's report.
+func (k *Console) WithReport(c *cobra.Command, f func(context.Context, *rpc.ControlClient, model.Report) error) error {
+	return k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+		report, err := client.Report(ctx)
+		if err != nil {
+			return err
+		}
+		return f(ctx, client, report)
+	})
+}
+
+// explain adds advice to err, such as the next command to try.
+func (k *Console) explain(c *cobra.Command, path string, err error) error {
+	var status ExitError
+	switch {
+	case err == nil || errors.As(err, &status):
+		return err
+	case IsNotListening(err):
+		return Exitf(ExitUnreachable, "%w on %s; check `systemctl status %s`, "+
+			"or pass its control_socket with --socket", errAbsent, path, AgentUnit(k.ConfigFile))
+	case errors.Is(err, fs.ErrPermission):
+		return Exitf(ExitUnreachable,
+			"user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group",
+			os.Geteuid(), ErrForbidden, path)
+	case errors.Is(err, context.Canceled) && c.Context().Err() != nil:
+		return Exitf(ExitFailed, "interrupted")
+	case errors.Is(err, context.DeadlineExceeded):
+		return Exitf(ExitUnreachable,
+			"no response within %s; check `ferryman status`, or increase --timeout: %w", k.Timeout, err)
+	case errors.Is(err, model.ErrRefused):
+		return model.TrimRefusal(err)
+	case errors.Is(err, model.ErrNotLeader):
+		return Exitf(ExitUnreachable, "no Raft leader is reachable; see `ferryman status`: %w", err)
+	case errors.Is(err, model.ErrUnavailable):
+		return Exitf(ExitUnreachable,
+			"the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)
+	}
+	return err
+}
+
+// ErrForbidden means that the agent does not accept this user.
+var ErrForbidden = errors.New("is not permitted to connect to the agent")
+
+// errAbsent means that no process listens on the socket.
+var errAbsent = errors.New("no agent is listening")
+
+// IsNotListening reports whether err means that no process listens on the socket.
+func IsNotListening(err error) bool {
+	return errors.Is(err, errAbsent) || errors.Is(err, fs.ErrNotExist) ||
+		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTSOCK)
+}

@@ -1,0 +1,269 @@
+package changes
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	"ferryman/agent/config"
+	"ferryman/agent/rpc"
+	"ferryman/agent/source"
+	"ferryman/agent/text"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/cmd/agent/internal/support/preview"
+	"ferryman/internal/text/render"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+// desiredEditor is one run of a command that changes the desired state.
+type desiredEditor struct {
+	cli.Console
+	yes bool
+	dry bool
+	out string // --out; if set, the result is saved there and not published
+
+	cmd    *cobra.Command
+	client *rpc.ControlClient
+	path   string       // source.file
+	onDisk []byte       // its content when editing began
+	before model.Report // the cluster when editing began
+
+	blocked   bool   // a preflight check has failed for the text that was last reviewed
+	published uint64 // the generation that the cluster has accepted from this command
+}
+
+func desiredEditCommand() *cobra.Command {
+	var e desiredEditor
+	c := &cobra.Command{
+		Use:   "edit",
+		Short: "Edit the desired state, review the changes and publish them",
+		Long: `Open the desired state in $VISUAL or $EDITOR. The result is validated against the cluster,
+its generation is raised, and the changes are shown for confirmation. It then replaces
+source.file on this host, from which the cluster reads it. Comments are kept.
+
+If the desired state is signed or comes from a server, pass --out and publish that file.`,
+		Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error { return e.open(c, e.run) },
+	}
+	e.addFlags(c)
+	return c
+}
+
+// addFlags adds the flags of every command that changes the desired state.
+func (e *desiredEditor) addFlags(c *cobra.Command) {
+	e.AddFlags(c)
+	c.Flags().BoolVarP(&e.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().StringVar(&e.out, "out", "", "save the result to this file instead of publishing it")
+}
+
+// open calls change once it has read the cluster's state.
+func (e *desiredEditor) open(c *cobra.Command, change func() error) error {
+	cfg, err := cli.LoadConfig(e.ConfigFile)
+	if err != nil {
+		return err
+	}
+	if how := howToPublish(cfg.Source); how != "" && e.out == "" && !e.dry {
+		return cli.Usage("the desired state cannot be published from here; "+
+			"run `%s --out FILE`, then %s", c.CommandPath(), how)
+	}
+	return e.WithReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
+		e.cmd, e.client, e.path, e.before = c, client, cfg.Source.File, r
+		err := change()
+		if err == nil || errors.Is(err, errAwaitsApproval) {
+			return err
+		}
+		// A file error here must not be explained as an error of the agent's socket.
+		return cli.Exit(cli.ExitCode(err), err)
+	})
+}
+
+// howToPublish returns what an operator must do with an edited file, or "" if saving it suffices.
+func howToPublish(src config.Source) string {
+	switch {
+	case len(src.TrustedKeys) > 0:
+		return "sign it with `ferryman desired sign` and publish the signed file"
+	case src.File == "":
+		return "publish it on the server that source.url names"
+	}
+	return ""
+}
+
+func (e *desiredEditor) run() error {
+	original, err := e.startingText()
+	if err != nil {
+		return err
+	}
+	draft, err := edit.NewDraft(original)
+	if err != nil {
+		return err
+	}
+	if err := e.editDraft(draft, original); err != nil {
+		return fmt.Errorf("%w\nyour draft is kept in %s", err, draft)
+	}
+	return os.Remove(string(draft))
+}
+
+// startingText returns the text to edit. The local file has the comments, but editing an outdated
+// one would undo the changes that were published on another node.
+func (e *desiredEditor) startingText() (_ []byte, err error) {
+	if e.onDisk, err = os.ReadFile(e.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	active := e.before.State.Accepted
+	if active == nil {
+		return text.Decode(e.onDisk)
+	}
+	if envelope, err := source.ParseEnvelope(active.Envelope); err == nil {
+		return text.Decode(envelope.Payload)
+	}
+	doc, err := source.Parse(e.onDisk, e.path)
+	if err == nil && (source.Digest(doc) == active.Digest || doc.Generation > active.Document.Generation) {
+		return text.Decode(e.onDisk)
+	}
+	if len(e.onDisk) > 0 {
+		cli.Say(e.cmd, "warning: file %s differs from the active desired state (generation %d); you are "+
+			"editing the active desired state, not that file",
+			e.path, active.Document.Generation)
+	}
+	var out bytes.Buffer
+	if err := cli.WriteYAML(&out, activeDocument(e.before.State)); err != nil {
+		return nil, err
+	}
+	return edit.CopyComments(out.Bytes(), e.onDisk), nil
+}
+
+// editDraft runs the editor until the draft is acceptable or the operator gives up.
+func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
+	c := e.cmd
+	for {
+		edited, err := draft.Edit(c.InOrStdin(), c.OutOrStdout(), c.ErrOrStderr())
+		if err != nil {
+			return err
+		}
+		if bytes.Equal(edited, original) {
+			cli.Say(c, "nothing was changed")
+			return nil
+		}
+		edited, doc, err := e.review(edited, string(draft))
+		if err == nil {
+			return e.publish(edited, doc)
+		}
+		if !cli.IsTerminal(c.InOrStdin()) {
+			return err
+		}
+		cli.PrintError(c.ErrOrStderr(), err)
+		if !cli.Agreed(c, "Edit again?") {
+			return cli.ErrDeclined
+		}
+	}
+}
+
+// renumber validates the edited text, and raises its generation if needed.
+func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, model.Document, error) {
+	doc, err := source.Parse(edited, name)
+	if err != nil {
+		return nil, doc, err
+	}
+	if active := e.before.State.Accepted; active != nil {
+		changed := source.Digest(doc) != active.Digest ||
+			doc.Rollout.ZeroBake != active.Document.Rollout.ZeroBake
+		numbered := doc.Generation > 0 || !active.Implicit
+		if changed && numbered && doc.Generation <= active.Document.Generation {
+			doc.Generation = active.Document.Generation + 1
+			if edited, err = edit.SetGeneration(edited, doc.Generation); err != nil {
+				return nil, doc, err
+			}
+		}
+	}
+	return edited, doc, nil
+}
+
+// review is renumber, and also prints the changes.
+func (e *desiredEditor) review(edited []byte, name string) ([]byte, model.Document, error) {
+	edited, doc, err := e.renumber(edited, name)
+	if err != nil {
+		return nil, doc, err
+	}
+	p, err := preview.New(e.before, doc, nil)
+	if err != nil {
+		return nil, doc, err
+	}
+	ctx, cancel := context.WithTimeout(e.cmd.Context(), e.Timeout)
+	defer cancel()
+	p.Check(ctx, e.client)
+	e.blocked = len(p.Blockers) > 0
+	return edited, doc, p.Print(e.cmd.OutOrStdout())
+}
+
+var errOvertaken = fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
+	model.ErrConflict)
+
+// publish writes the edited text to --out, or has it confirmed and saves it.
+func (e *desiredEditor) publish(edited []byte, doc model.Document) error {
+	if e.out != "" {
+		err := edit.Save(e.out, edited)
+		if err == nil {
+			cli.Say(e.cmd, "saved to %s; the cluster is unchanged until you publish that file", e.out)
+		}
+		return err
+	}
+	if !e.yes && !cli.Agreed(e.cmd, "Apply these changes?") {
+		return cli.ErrDeclined
+	}
+	if err := e.save(edited, doc); err != nil {
+		return err
+	}
+	cli.Say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
+		"progress of its rollout", e.published)
+	return nil
+}
+
+// save replaces source.file with the edited text, and waits until the cluster has accepted it.
+func (e *desiredEditor) save(edited []byte, doc model.Document) error {
+	now, err := e.Report(e.cmd, e.client)
+	if err != nil {
+		return err
+	}
+	current, _ := os.ReadFile(e.path) // an unreadable file counts as changed
+	if acceptedDigest(now) != acceptedDigest(e.before) || !bytes.Equal(current, e.onDisk) {
+		return errOvertaken
+	}
+	if err := edit.Save(e.path, edited); err != nil {
+		return err
+	}
+	digest := source.Digest(doc)
+	after, err := e.Await(e.cmd, e.client, 30*time.Second, func(r model.Report) (bool, error) {
+		if f := render.Refused(r.State); f != nil && f.Digest == digest && f.At.After(now.Time) {
+			return true, fmt.Errorf("%w: %s", model.ErrRefused, f.Reason)
+		}
+		if active := acceptedDigest(r); active != digest && active != acceptedDigest(now) {
+			return true, errOvertaken
+		}
+		return acceptedDigest(r) == digest, nil
+	})
+	if errors.Is(err, errOvertaken) { // the file must not be offered in place of the other change
+		if e.onDisk == nil {
+			return errors.Join(err, os.Remove(e.path))
+		}
+		return errors.Join(err, edit.Save(e.path, e.onDisk))
+	}
+	if err != nil {
+		return fmt.Errorf("file %s was saved, but the cluster has not accepted it and keeps the previous desired state: %w; see `ferryman status`", e.path, err)
+	}
+	e.published = after.State.Accepted.Document.Generation
+	return nil
+}
+
+func acceptedDigest(r model.Report) string {
+	if r.State.Accepted == nil {
+		return ""
+	}
+	return r.State.Accepted.Digest
+}

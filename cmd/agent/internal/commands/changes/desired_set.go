@@ -1,0 +1,112 @@
+package changes
+
+import (
+	"fmt"
+	"strings"
+
+	"ferryman/agent/source"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func desiredSetCommand() *cobra.Command {
+	var e desiredEditor
+	var unset []string
+	var expected uint64
+	var wait bool
+	c := &cobra.Command{Use: "set [KEY=VALUE...]", Short: "Change keys of the desired state without an editor",
+		Long: `Set or remove keys of the desired state, like "ferryman desired edit". A key is a path such as
+database.failover.mode. A value is YAML, except that text needs no quotes. Comments are kept.
+
+The command exits with 4 and changes nothing if a preflight check fails, if someone else
+changes the desired state meanwhile, or if --if-generation is not the active generation.`,
+		Example: `ferryman desired set database.durability=required database.parameters.work_mem=64MB --wait
+ferryman desired set 'backups={repository: {path: /mnt/backups}}' --if-generation 7
+ferryman desired set --unset nodeSettings.n3`,
+		RunE: func(c *cobra.Command, args []string) error {
+			var changes []edit.Assignment
+			for _, key := range unset {
+				changes = append(changes, edit.Assignment{Key: key, Remove: true})
+			}
+			for _, arg := range args {
+				key, value, ok := strings.Cut(arg, "=")
+				if !ok {
+					return cli.Usage("%q: expected KEY=VALUE; to remove a key, use --unset", arg)
+				}
+				changes = append(changes, edit.Assignment{Key: key, Value: value})
+			}
+			switch {
+			case len(changes) == 0:
+				return cli.Usage("nothing to change; pass KEY=VALUE or --unset KEY")
+			case wait && (e.dry || e.out != ""):
+				return cli.Usage("--wait cannot be combined with --dry-run or --out")
+			}
+			return e.open(c, func() error {
+				if active := e.before.State.Accepted; c.Flags().Changed("if-generation") &&
+					(active == nil || active.Document.Generation != expected) {
+					return fmt.Errorf("%w: generation %d is not the active one; see `ferryman desired show`",
+						model.ErrConflict, expected)
+				}
+				if err := e.assign(changes); err != nil || !wait {
+					return err
+				}
+				return e.followRollout()
+			})
+		}}
+	e.addFlags(c)
+	c.Flags().StringArrayVar(&unset, "unset", nil, "remove this `key` (repeatable)")
+	c.Flags().Uint64Var(&expected, "if-generation", 0, "change nothing unless this generation is the active one")
+	c.Flags().BoolVar(&e.dry, "dry-run", false, "show the changes and their effects without making them")
+	c.Flags().BoolVar(&wait, "wait", false, "follow the rollout, and exit with its result")
+	return c
+}
+
+// assign reviews and publishes the desired state with the given changes.
+func (e *desiredEditor) assign(changes []edit.Assignment) error {
+	original, err := e.startingText()
+	if err != nil {
+		return err
+	}
+	active := e.before.State.Accepted
+	if draft, err := source.Parse(original, e.path); err == nil && active != nil && !active.Implicit &&
+		draft.Generation > active.Document.Generation {
+		return fmt.Errorf("%w: %s has generation %d, which the cluster has not accepted; correct it with "+
+			"`ferryman desired edit`, or remove the file", model.ErrConflict, e.path, draft.Generation)
+	}
+	edited, err := edit.Assign(original, changes)
+	if err != nil {
+		return err
+	}
+	edited, doc, err := e.review(edited, "the changed desired state")
+	switch {
+	case err != nil:
+		return err
+	case e.blocked:
+		return fmt.Errorf("%w: a preflight check has failed, so nothing was changed; fix its cause, or publish "+
+			"the change anyway with `ferryman desired edit`", model.ErrRefused)
+	case e.dry:
+		return nil
+	case e.out == "" && active != nil && source.Digest(doc) == active.Digest:
+		cli.Say(e.cmd, "nothing was changed")
+		e.published = active.Document.Generation
+		return nil
+	}
+	return e.publish(edited, doc)
+}
+
+// followRollout is `ferryman rollout status --generation` for the published desired state.
+func (e *desiredEditor) followRollout() error {
+	socket, err := e.Console.SocketPath(e.cmd)
+	if err != nil {
+		return err
+	}
+	status := rolloutStatusCommand()
+	status.SilenceErrors, status.SilenceUsage = true, true
+	status.SetOut(e.cmd.OutOrStdout())
+	status.SetErr(e.cmd.ErrOrStderr())
+	status.SetArgs([]string{"--socket", socket, "--generation", fmt.Sprint(e.published)})
+	return status.ExecuteContext(e.cmd.Context())
+}

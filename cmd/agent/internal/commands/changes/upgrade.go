@@ -1,0 +1,218 @@
+package changes
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+
+	"ferryman/agent/config"
+	"ferryman/agent/installer"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/cmd/agent/internal/support/release"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+// upgrader is one run of `ferryman upgrade`.
+type upgrader struct {
+	desiredEditor
+	agent, noWait     bool
+	rehearse          bool
+	approve           int // the major version that --approve names
+	tarball, pkg      string
+	archive           model.Archive // as far as the operator has given it
+	engine, key, from string        // the engine of the releases, and the version's key and value
+}
+
+func upgradeCommand() *cobra.Command {
+	var u upgrader
+	c := &cobra.Command{Use: "upgrade VERSION", Short: "Upgrade the database or the agents to another version", Args: cobra.ExactArgs(1),
+		Long: `Set database.version, or agent.version, and fill in its entry under "releases". The command
+shows the plan, publishes the desired state, follows the rollout and exits with its result.
+
+A version that is not listed yet comes from the package in use, as this host's repositories
+offer it, or from --tarball. A tarball's digest comes from --sha256, a local file or HTTPS. The
+digest of a listed release is never replaced.
+
+If no version has been set so far, the installed package is rolled out first, which restarts
+the databases once more. A failed upgrade can then be rolled back to it.
+
+A higher major version of PostgreSQL is first rehearsed while the cluster serves. The command
+prints the findings and asks before it stops anything. --yes does not answer that question: a
+script passes --approve with the major version, or gets exit status 5 and runs "ferryman
+rollout continue" later. If the rehearsal fails or you decline, the version is withdrawn from
+the desired state. --rehearse always withdraws it; only the new programs stay on the hosts.
+
+If the desired state is signed or comes from a server, pass --out and publish that file.`,
+		Example: `sudo ferryman upgrade 15.20
+sudo ferryman upgrade 17.12 --rehearse
+sudo ferryman upgrade 17.12 --yes --approve 17
+sudo ferryman upgrade 9.7.3 --tarball /srv/mysql-cluster-9.7.3.tar.xz
+sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferryman-0.2.0.tar.gz`,
+		RunE: func(c *cobra.Command, args []string) error {
+			switch {
+			case u.tarball != "" && u.pkg != "":
+				return cli.Usage("--tarball cannot be combined with --package")
+			case u.tarball == "" && u.archive != model.Archive{}:
+				return cli.Usage("--url, --sha256 and --size need --tarball")
+			case u.rehearse && (u.approve != 0 || u.noWait || u.out != ""):
+				return cli.Usage("--rehearse cannot be combined with --approve, --no-wait or --out")
+			case u.approve != 0 && u.out != "":
+				return cli.Usage("--approve cannot be combined with --out; set rollout.majorUpgrade.approve in that file")
+			}
+			return u.open(c, func() error { return u.run(args[0]) })
+		}}
+	u.addFlags(c)
+	f := c.Flags()
+	f.BoolVar(&u.agent, "agent", false, "upgrade the agents instead of the database")
+	f.StringVar(&u.pkg, "package", "", "install this `package`, given as NAME or NAME=VERSION (default: the one in use)")
+	f.StringVar(&u.tarball, "tarball", "", "install this tarball, given as a `file or URL`")
+	f.StringVar(&u.archive.URL, "url", "", "where the nodes download a local --tarball (default: the same path)")
+	f.StringVar(&u.archive.SHA256, "sha256", "", "the digest that the tarball must have")
+	f.Int64Var(&u.archive.Size, "size", 0, "the tarball's size in bytes; with --sha256, a URL is not downloaded here")
+	f.BoolVar(&u.rehearse, "rehearse", false, "only rehearse a major upgrade, and print the findings")
+	f.IntVar(&u.approve, "approve", 0, "upgrade to this `major` version without asking, if the rehearsal finds no risk")
+	f.BoolVar(&u.dry, "dry-run", false, "show the plan without changing anything")
+	f.BoolVar(&u.noWait, "no-wait", false, "return without waiting for the last rollout")
+	return c
+}
+
+func (u *upgrader) run(version string) error {
+	if u.before.State.Accepted == nil {
+		return fmt.Errorf("%w: the cluster has no desired state yet; see `ferryman status`", model.ErrRefused)
+	}
+	doc := u.before.State.Accepted.Document
+	u.engine, u.key, u.from = doc.Database.Engine, "database.version", doc.Database.Version
+	for _, m := range u.before.State.Members { // a minimal desired state names no engine
+		for _, s := range m.Services {
+			u.engine = cmp.Or(u.engine, s.Engine)
+		}
+	}
+	if u.agent {
+		u.engine, u.key, u.from = model.AgentEngine, "agent.version", doc.Agent.Version
+	}
+	wanted, err := u.findRelease(version, doc)
+	if err != nil {
+		return err
+	}
+	if major, err := u.checkMajor(model.Goal{Target: model.Target{Version: version}, Release: wanted}); err != nil {
+		return err
+	} else if major {
+		return u.upgradeMajor(version, wanted)
+	}
+	if u.from == "" && wanted.Package != nil && !u.agent {
+		if declared, err := u.declareInstalled(version, *wanted.Package); err != nil || declared && u.dry {
+			return err
+		}
+	}
+	return u.rollOut(version, wanted, !u.noWait)
+}
+
+func (u *upgrader) findRelease(version string, doc model.Document) (r model.Release, err error) {
+	listed, known := doc.Releases[model.ReleaseKey(u.engine, version)]
+	switch {
+	case u.tarball != "":
+		r.Archive, err = u.describeTarball()
+	case known && u.pkg == "":
+		r = listed
+	default:
+		r.Package, err = u.findPackage(version, doc.Releases[model.ReleaseKey(u.engine, u.from)])
+	}
+	if err == nil && known && r.Digest() != listed.Digest() {
+		err = fmt.Errorf("%w: the desired state lists another digest or package for %s, which is never replaced; "+
+			"check the file, or give the new build another version name", model.ErrRefused, version)
+	}
+	return r, err
+}
+
+func (u *upgrader) describeTarball() (_ *model.Archive, err error) {
+	found, given := u.archive, u.archive
+	switch remote := strings.HasPrefix(u.tarball, "https://") || strings.HasPrefix(u.tarball, "http://"); {
+	case !remote:
+		found, _, err = release.DescribeFile(u.tarball)
+	case given.SHA256 == "" || given.Size == 0:
+		found, err = release.DescribeURL(u.cmd.Context(), http.Client{}, u.tarball, given.SHA256 != "")
+	default:
+		found.URL, found.SHA256 = u.tarball, strings.ToLower(given.SHA256)
+	}
+	if err == nil && (given.SHA256 != "" && !strings.EqualFold(given.SHA256, found.SHA256) || given.Size != 0 && given.Size != found.Size) {
+		err = fmt.Errorf("%w: the tarball has %d bytes and the digest %s, not the given ones; download it again",
+			model.ErrRefused, found.Size, found.SHA256)
+	}
+	found.URL = cmp.Or(given.URL, found.URL)
+	return &found, err
+}
+
+func (u *upgrader) findPackage(version string, running model.Release) (*model.Package, error) {
+	name, exact, _ := strings.Cut(u.pkg, "=")
+	if name == "" && running.Package != nil {
+		name = packageFor(running.Package.Name, version)
+	}
+	list, _ := os.ReadFile(installer.ListOf(config.InstanceOf(u.ConfigFile))) // the error below says what to do
+	isPattern := func(entry string) bool { return strings.ContainsAny(entry, "*?[") }
+	if allowed := slices.DeleteFunc(strings.Fields(string(list)), isPattern); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
+		name = packageFor(allowed[0], version)
+	}
+	switch {
+	case name == "":
+		return nil, fmt.Errorf("%w: version %s is not listed under releases; say where it comes from with "+
+			"--package or --tarball", model.ErrInvalid, version)
+	case exact != "" && (u.from != "" || u.out != ""): // staging checks it before any restart
+		return &model.Package{Name: name, Version: exact}, nil
+	}
+	found, err := release.HostPackages().Find(u.cmd.Context(), name, cmp.Or(exact, version))
+	return &found, err
+}
+
+// declareInstalled rolls the installed package out, so that a rollback has a target. It reports
+// whether that package differs from the wanted one.
+func (u *upgrader) declareInstalled(label string, wanted model.Package) (bool, error) {
+	installed, err := release.HostPackages().Installed(u.cmd.Context(), wanted.Name)
+	if err != nil || installed == wanted {
+		return false, err
+	}
+	first := release.Upstream(installed.Version)
+	if first == label { // another build of the same version
+		first = release.WithoutEpoch(installed.Version)
+	}
+	if u.out != "" {
+		return true, fmt.Errorf("%w: no version is set, so a failed upgrade could not be rolled back; first publish "+
+			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", model.ErrRefused, first, installed.Name, installed.Version)
+	}
+	// Nothing is restarted for an upgrade that would then be refused.
+	dry := u.dry
+	u.dry = true
+	err = u.rollOut(label, model.Release{Package: &wanted}, false)
+	if u.dry = dry; err != nil {
+		return true, err
+	}
+	cli.Say(u.cmd, "no version is set yet, so the installed version %s is rolled out first:", first)
+	if err := u.rollOut(first, model.Release{Package: &installed}, true); err != nil {
+		return true, err
+	}
+	u.before, err = u.Report(u.cmd, u.client)
+	return true, err
+}
+
+func (u *upgrader) rollOut(label string, r model.Release, follow bool, more ...edit.Assignment) error {
+	entry, err := json.Marshal(r)
+	changes := []edit.Assignment{
+		{Key: "releases." + model.ReleaseKey(u.engine, label), Value: string(entry)}, {Key: u.key, Value: label},
+	}
+	if !u.agent {
+		changes = append(changes, edit.Assignment{Key: "database.engine", Value: u.engine})
+	}
+	if err == nil {
+		err = u.assign(append(changes, more...))
+	}
+	if err != nil || !follow || u.dry || u.out != "" {
+		return err
+	}
+	return u.followRollout()
+}

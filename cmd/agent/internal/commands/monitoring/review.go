@@ -1,0 +1,54 @@
+package monitoring
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/review"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func reviewCommand() *cobra.Command {
+	var k cli.Console
+	var o cli.Output
+	c := &cobra.Command{Use: "review", Short: "Check whether the cluster is ready for production", Args: cobra.NoArgs,
+		Long: `Check the cluster's health, failover mode, durability, votes, zones and backups, and name a
+remedy for each risk. Host names are resolved on this host only, so run the command on each.
+
+The command changes nothing, and exits with 1 if it finds a risk.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			findings := []review.Finding{}
+			err := k.WithReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
+				local, err := client.Local(ctx)
+				findings = append(append(findings, review.Cluster(report)...), review.Names(ctx, report, local.Status.Name,
+					func(ctx context.Context, name string) ([]netip.Addr, error) {
+						return net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+					})...)
+				return err
+			})
+			switch {
+			case err != nil:
+			case o.Form != cli.FormTable:
+				err = o.Write(c.OutOrStdout(), findings)
+			case len(findings) == 0:
+				cli.Say(c, "no risks were found")
+			default:
+				for _, f := range findings {
+					fmt.Fprintf(c.OutOrStdout(), "%-11s %s\n%11s remedy: %s\n", f.Topic, f.Risk, "", f.Remedy)
+				}
+			}
+			if err == nil && len(findings) > 0 {
+				return cli.Exit(cli.ExitFailed, nil)
+			}
+			return err
+		}}
+	k.AddFlags(c)
+	o.AddFlags(c)
+	return c
+}

@@ -1,0 +1,81 @@
+package monitoring
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/view"
+	"ferryman/internal/text/render"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func statusCommand() *cobra.Command {
+	var v view.Viewer
+	c := &cobra.Command{Use: "status", Short: "Show cluster health and operations in progress", Args: cobra.NoArgs,
+		Long: `Show the role and health of each node, the operations in progress, and what they are
+waiting for. The report comes from the Raft leader through the local agent.
+
+With --api-server, show the leader's last report to that server. This needs no
+access to the nodes. If the server has several clusters, name one with --cluster.
+The command exits with 3 if the report is stale.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			err := v.Show(c, view.Page{Table: render.Status, Data: statusData, Overview: true})
+			var status cli.ExitError
+			if errors.As(err, &status) && status.Code == cli.ExitUnreachable && !v.Watch && !v.API.Requested(c) {
+				return showLocal(c, &v, err)
+			}
+			return err
+		}}
+	v.AddFlags(c, true)
+	v.API.AddFlags(c)
+	return c
+}
+
+// statusData returns the output of `status -o json`. It computes Writes, which an older leader does
+// not report.
+func statusData(r model.Report) any {
+	r.Writes = r.AssessWrites()
+	return r
+}
+
+// localStatus is the output of `status -o json` when no leader is reachable.
+type localStatus struct {
+	Writes  model.Writes    `json:"writes"`
+	Missing string          `json:"missing"`
+	Local   rpc.LocalReport `json:"local"`
+}
+
+// showLocal prints the local node's view after the request to the leader failed with why.
+func showLocal(c *cobra.Command, v *view.Viewer, why error) error {
+	var local rpc.LocalReport
+	err := v.Call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
+		local, err = view.WithoutSecrets(client.Local(ctx))
+		return err
+	})
+	switch {
+	case cli.IsNotListening(err):
+		return why
+	case errors.Is(err, cli.ErrForbidden):
+		return err
+	case err != nil:
+		return cli.Exitf(cli.ExitUnreachable, "the local agent is running but not responding; "+
+			"check its log and `systemctl status ferryman`: %w", err)
+	}
+	own := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State,
+		Leader: local.Leader.Name, LeaderContact: local.LeaderContact}
+	out := c.OutOrStdout()
+	if v.Form == cli.FormTable {
+		err = render.Local(out, own, cli.RenderStyle(out))
+	} else {
+		err = v.Write(out, localStatus{Writes: own.Writes(), Missing: own.Missing(), Local: local})
+	}
+	if err != nil {
+		return err
+	}
+	return cli.Exitf(cli.ExitUnreachable, "no leader of the Raft cluster is reachable; this is the local view of %s", local.Status.Name)
+}

@@ -1,0 +1,129 @@
+package operations
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func failoverCommand() *cobra.Command {
+	var k cli.Console
+	r := model.Request{Kind: model.RequestFailover}
+	c := &cobra.Command{Use: "failover [NODE]",
+		Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
+		Long: `Replace a failed primary by promoting NODE, or the most advanced replica.
+
+With failover.mode automatic, this command is needed in two cases. After several
+failovers within minutes, run it without arguments to allow the next one. If no
+reachable replica satisfies durability or maxLagBytes, give NODE or
+--primary-is-dead to promote one anyway. That can lose committed writes.
+
+With failover.mode manual, Ferryman cannot know whether an unreachable primary still
+accepts writes. To prevent split brain, power off or disconnect its host, then pass
+--primary-is-dead.
+
+To replace a healthy primary without data loss, use "ferryman switchover".`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				r.Node = args[0]
+			}
+			return k.WithReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
+				if err := checkFailoverAllowed(report, r); err != nil {
+					return err
+				}
+				if err := cli.SubmitRequest(ctx, client, r); err != nil {
+					return err
+				}
+				cli.Say(c, "failover requested; waiting for a primary that accepts writes")
+				return awaitFailover(c, &k, client, report, r.Node)
+			})
+		}}
+	k.AddFlags(c)
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
+	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "confirm that the old primary is down and will stay down")
+	return c
+}
+
+// failoverWait is how long the command waits, beyond the old primary's lease, by default.
+const failoverWait = 30 * time.Second
+
+// awaitFailover waits until a primary can commit, which must be the named node if there is one.
+func awaitFailover(
+	c *cobra.Command, k *cli.Console, client *rpc.ControlClient, before model.Report, named string,
+) error {
+	old, limit := before.State.Primary, failoverWait
+	if old.Lease != nil {
+		limit += old.Lease.Over()
+	}
+	last, err := k.Await(c, client, limit, func(r model.Report) (bool, error) {
+		return r.State.Failover == nil && cli.CanCommit(r) == nil, nil
+	})
+	now := last.State.Primary
+	switch wanted, _ := before.State.Member(named); {
+	case errors.Is(err, cli.ErrStillWaiting) && now.Epoch > old.Epoch:
+		return cmp.Or(cli.CanCommit(last), err)
+	case errors.Is(err, cli.ErrStillWaiting):
+		return cmp.Or(failoverWaitReason(last), fmt.Errorf("no new primary: %w; see `ferryman status`", err))
+	case err != nil:
+		return err
+	case named != "" && wanted.ID != now.Node:
+		return fmt.Errorf("the new primary is %s, not %s as requested; run `ferryman switchover %[2]s` to change that",
+			cli.PrimaryOf(last), named)
+	case now.Epoch == old.Epoch:
+		cli.Say(c, "%s accepts writes and remains the primary", cli.PrimaryOf(last))
+	default:
+		cli.Say(c, "%s is the primary of epoch %d", cli.PrimaryOf(last), now.Epoch)
+	}
+	return nil
+}
+
+// failoverWaitReason returns the reason why a requested failover has not finished, if the planner gives one.
+func failoverWaitReason(r model.Report) error {
+	for _, w := range r.Decision.Waits {
+		if w.Rule == model.RulePrimary {
+			return fmt.Errorf("%w: no new primary has been promoted yet: %s", model.ErrUnavailable, w.Reason)
+		}
+	}
+	return nil
+}
+
+// checkFailoverAllowed refuses a failover from a primary that accepts writes.
+func checkFailoverAllowed(r model.Report, req model.Request) error {
+	s := r.State
+	primary := s.Members[s.Primary.Node]
+	if s.Primary.Epoch == 0 {
+		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", model.ErrRefused)
+	}
+	svc, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
+	asked := slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
+		return w.Rule == model.RulePrimary && w.Code == "flapping"
+	})
+	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older
+	// leaders would not do.
+	in, killable := svc.Instance, s.Format >= model.FormatOperations
+	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
+	if r.View.Nodes[primary.ID].Reachable && in.Writable && !broken && (req.Dead || req.Node != "" || !asked) {
+		if killable && in.Unobservable != "" {
+			return fmt.Errorf("%w: the primary %s cannot be queried (%s), but may still serve its clients; to kill "+
+				"it and accept possible data loss, add --primary-is-dead", model.ErrRefused, primary.Name, in.Unobservable)
+		}
+		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
+			"use `ferryman switchover` to replace it without data loss", model.ErrRefused, primary.Name)
+	}
+	if req.Node == "" {
+		return nil
+	}
+	if _, ok := s.Member(req.Node); !ok {
+		return fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", model.ErrRefused, req.Node)
+	}
+	return nil
+}

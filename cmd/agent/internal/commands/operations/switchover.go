@@ -1,0 +1,79 @@
+package operations
+
+import (
+	"context"
+	"time"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/switchover"
+	"ferryman/cmd/agent/internal/support/when"
+	"ferryman/internal/text/render"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func switchoverCommand() *cobra.Command {
+	var k cli.Console
+	var yes, cancel, dry bool
+	var at string
+	c := &cobra.Command{
+		Use:   "switchover [NODE]",
+		Short: "Make NODE, or the best candidate, the primary",
+		Long: `Make NODE, or the best candidate, the primary without losing a write.
+
+The command exits with 0 once the new primary can commit, and with 1 if it cannot or if the
+switchover was aborted. After an aborted switchover the old primary accepts writes again.
+
+With --at, the switchover is scheduled and the command returns at once. It is skipped if the
+primary has changed by then, or if it cannot begin within five minutes of that time.`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			switch timed := c.Flags().Changed("at"); {
+			case cancel && (timed || len(args) > 0):
+				return cli.Usage("--cancel takes neither a node nor --at")
+			case dry && (timed || cancel):
+				return cli.Usage("--dry-run cannot be combined with --at or --cancel")
+			case cancel:
+				return k.SubmitAndSay(c, model.Request{Kind: model.RequestCancelSwitchover}, "the scheduled switchover is cancelled")
+			case timed && at != "now":
+				return scheduleSwitchover(c, &k, args, at, yes)
+			}
+			return switchover.Run(c, &k, args, yes, dry)
+		},
+	}
+	k.AddFlags(c)
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation after a warning")
+	c.Flags().StringVar(&at, "at", "",
+		`schedule it for a time such as "2030-01-31 02:00", "tomorrow 02:00 UTC" or "+45m"`)
+	c.Flags().BoolVar(&cancel, "cancel", false, "withdraw the scheduled switchover")
+	c.Flags().BoolVar(&dry, "dry-run", false, "check the candidate and show what would be lost, without changing anything")
+	return c
+}
+
+// scheduleSwitchover implements `switchover [NODE] --at TIME`.
+func scheduleSwitchover(c *cobra.Command, k *cli.Console, args []string, at string, yes bool) error {
+	due, err := when.Parse(at, time.Now())
+	if err != nil {
+		return cli.Usage("--at: %w", err)
+	}
+	request := model.Request{Kind: model.RequestScheduleSwitchover, At: due}
+	if len(args) > 0 {
+		request.Node = args[0]
+	}
+	return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
+		if err := switchover.Confirm(c, switchover.Differences(r, request.Node), yes); err != nil {
+			return err
+		}
+		if err := k.Submit(c, client, request); err != nil {
+			return err
+		}
+		cli.Say(c, "switchover scheduled for %s (in %s); `ferryman switchover --cancel` withdraws it",
+			render.Timestamp(due), time.Until(due).Round(time.Second))
+		if _, err := switchover.Candidate(r, args); err != nil {
+			cli.Say(c, "warning: if the switchover were due now, it would be %v", err)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,200 @@
+package recovery
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/user"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"ferryman/agent"
+	"ferryman/agent/cluster"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/host"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+func recoverCommand() *cobra.Command {
+	var path, from string
+	var sure bool
+	c := &cobra.Command{Use: "recover",
+		Short: "Rebuild the Raft cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
+		Long: `Rebuild the cluster from this host after a majority of the voters is permanently
+lost.
+
+Stop the agent on this host first. The command shows the state that this host has
+and what may be lost. Nothing changes unless you confirm or pass --yes. The state is
+then backed up and this host becomes the only member. The other hosts must join as
+new nodes. The database is not modified; to restore it, see "ferryman restore".
+
+Recover on one host only. If several survive, run the command on each without
+confirming, and choose the host with the highest Raft term, then the highest log
+entry.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			cfg, err := cli.LoadConfig(path)
+			if err != nil {
+				return err
+			}
+			if err := host.CheckOwner(cfg.DataDir); err != nil {
+				return err
+			}
+			var backup []byte
+			if from != "" {
+				if backup, err = os.ReadFile(from); err != nil {
+					return err
+				}
+			}
+			r, err := agent.OpenRecovery(cfg, backup)
+			if errors.Is(err, cluster.ErrInUse) {
+				return fmt.Errorf("%w: the agent is running on this host; if `ferryman status` shows "+
+					"that the cluster has no Raft leader, stop the agent and retry (%w)", model.ErrRefused, err)
+			}
+			if err != nil && from != "" {
+				return fmt.Errorf("recover from %s: %w", from, err)
+			}
+			if err != nil {
+				return err
+			}
+			defer r.Close()
+			others := r.Others(c.Context())
+			if err := writeRecovery(c.OutOrStdout(), r, others); err != nil {
+				return err
+			}
+			if err := checkRecoveryNeeded(r, others); err != nil {
+				return err
+			}
+			if _, err := fmt.Fprint(c.OutOrStdout(), dataLossWarning); err != nil {
+				return err
+			}
+			if !sure && !(cli.IsTerminal(c.InOrStdin()) &&
+				cli.Agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
+				cli.Say(c, "nothing was changed; `ferryman recover --yes` makes this host the only member")
+				return nil
+			}
+			copied, err := r.Carry(operatorName())
+			if copied != "" {
+				cli.Say(c, "the previous state was backed up to %s", copied)
+			}
+			if err != nil {
+				return fmt.Errorf("%w; fix the problem and rerun the same command", err)
+			}
+			cli.Say(c, "%s", afterRecovery(r))
+			return nil
+		}}
+	cli.ConfigFlag(c, &path)
+	c.Flags().StringVar(&from, "from", "", "restore a `file` written by ferryman save-state, if this host has no state")
+	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation")
+	return c
+}
+
+// operatorName returns the name of the operator.
+func operatorName() string {
+	if u, err := user.Current(); err == nil {
+		return u.Username
+	}
+	return fmt.Sprintf("uid %d", os.Geteuid())
+}
+
+// checkRecoveryNeeded returns an error if the cluster can continue without a recovery, or if
+// another host has a newer Raft log.
+func checkRecoveryNeeded(r *agent.Recovery, others []agent.Other) error {
+	voters, there := 0, 0
+	for _, s := range r.Past.Servers {
+		if s.Suffrage == cluster.Voter {
+			voters++
+			if s.ID == string(r.Self) {
+				there++
+			}
+		}
+	}
+	var answer []string
+	for _, o := range others {
+		switch {
+		case o.Leads != "":
+			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the Raft leader; start "+
+				"the agent here to rejoin", model.ErrRefused, o.Name, o.Leads)
+		case o.Err == nil && o.Applied > r.Past.Index:
+			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
+				model.ErrRefused, o.Name, o.Applied)
+		case o.Err == nil:
+			if o.Voter {
+				there++
+				answer = append(answer, ", "+o.Name)
+			}
+		}
+	}
+	if there > voters/2 {
+		return fmt.Errorf("%w: no recovery is needed: a majority of the voters is available "+
+			"(%d of %d: this host%s); start the agent here",
+			model.ErrRefused, there, voters, strings.Join(answer, ""))
+	}
+	return nil
+}
+
+func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
+	self := "this host"
+	if m, ok := r.State.Members[r.Self]; ok {
+		self = m.Name
+	}
+	fmt.Fprintf(w, "cluster  %s\n", r.State.Cluster)
+	fmt.Fprintf(w, "raft log term %d, entry %d; last change at %s\n",
+		r.Past.Term, r.Past.Index, r.At.UTC().Format(time.DateTime+" MST"))
+	primary := "none yet"
+	if p := r.State.Primary; p.Epoch > 0 {
+		primary = fmt.Sprintf("%s (epoch %d)", cmp.Or(r.State.Members[p.Node].Name, string(p.Node)), p.Epoch)
+	}
+	fmt.Fprintf(w, "primary  %s, as last known to %s\n\n", primary, self)
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, "MEMBER\tADDRESS\tVOTE\tSTATE")
+	if m, ok := r.State.Members[r.Self]; ok {
+		fmt.Fprintf(t, "%s\t%s\t%s\tthis host\n", m.Name, m.Address, vote(r.Past.Servers, string(r.Self)))
+	}
+	for _, o := range others {
+		now := "reachable, has no leader"
+		switch {
+		case o.Leads != "":
+			now = "reports " + o.Leads + " as the leader"
+		case o.Err != nil:
+			now = "unreachable"
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", o.Name, o.Address, vote(r.Past.Servers, string(o.ID)), now)
+	}
+	return t.Flush()
+}
+
+// dataLossWarning is the warning shown before the confirmation.
+const dataLossWarning = `
+You may lose changes to the cluster state after that entry (members, desired state, primary),
+and writes that reached only the other hosts. Nodes revoked after it must be revoked again.
+If a surviving host has a higher term, or the same term and a higher entry, recover there
+instead. Never recover on more than one host.
+`
+
+func vote(servers []cluster.Server, id string) string {
+	for _, s := range servers {
+		if s.ID == id && s.Suffrage == cluster.Voter {
+			return "yes"
+		}
+	}
+	if len(servers) == 0 {
+		return "?" // a backup does not record the Raft configuration
+	}
+	return "no"
+}
+
+// afterRecovery returns the next steps for the operator.
+func afterRecovery(r *agent.Recovery) string {
+	text := "this host is now the only member. Next:\n  start the agent here, and see `ferryman status`\n"
+	if p := r.State.Primary; p.Epoch > 0 && p.Node != r.Self {
+		text += "  the primary was on another host: make sure that it accepts no writes, " +
+			"then `ferryman failover --primary-is-dead`\n"
+	}
+	return text + "  on every other surviving host: stop the agent, move everything except tls " +
+		"and the database's directory out of its data directory, and start it again"
+}

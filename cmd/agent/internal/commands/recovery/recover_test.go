@@ -1,0 +1,57 @@
+package recovery
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+	"testing"
+
+	"ferryman/agent"
+	"ferryman/agent/cluster"
+	"ferryman/model"
+)
+
+func TestCheckRecoveryNeeded(t *testing.T) {
+	t.Parallel()
+	of := func(voters ...string) *agent.Recovery {
+		r := &agent.Recovery{Self: "n1", Past: cluster.Past{Index: 40, Term: 3}, State: model.State{Cluster: "orders-1a2b", Members: map[model.NodeID]model.Member{"n1": {ID: "n1", Name: "n1"}},
+			Primary: model.Primary{Node: "n1", Epoch: 2}}}
+		for _, id := range voters {
+			r.Past.Servers = append(r.Past.Servers, cluster.Server{ID: id, Suffrage: cluster.Voter})
+		}
+		return r
+	}
+	other := func(name string, applied uint64, err error) agent.Other {
+		return agent.Other{Member: model.Member{ID: model.NodeID(name), Name: name}, Voter: true, Applied: applied, Err: err}
+	}
+	gone := errors.New("connection refused")
+	leads := other("n2", 0, nil)
+	leads.Leads = "n3"
+	for _, test := range []struct {
+		name   string
+		r      *agent.Recovery
+		others []agent.Other
+		want   string // of the refusal; empty if there is none
+		shows  string
+	}{
+		{"both others are gone", of("n1", "n2", "n3"), []agent.Other{other("n2", 0, gone), other("n3", 0, gone)}, "", "n2               yes   unreachable"},
+		{"one answers, which is a majority", of("n1", "n2", "n3"), []agent.Other{other("n2", 40, nil), other("n3", 0, gone)}, "a majority of the voters is available (2 of 3: this host, n2);", "n2               yes   reachable, has no leader"},
+		{"one answers of five", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 40, nil)}, "", "raft log term 3, entry 40"},
+		{"and has more", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 41, nil)}, "n2 has a newer Raft log than this host (entry 41)", "primary  n1 (epoch 2), as last known to n1"},
+		{"there is a leader", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{leads}, "n2 reports that n3 is the Raft leader", "n2               yes   reports n3 as the leader"},
+		{"it is alone anyway", of("n1"), nil, "a majority of the voters is available (1 of 1", "n1               yes   this host"},
+		{"a backup tells nothing of votes", of(), []agent.Other{other("n2", 0, gone)}, "", "cluster  orders-1a2b"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			err := checkRecoveryNeeded(test.r, test.others)
+			if (err != nil) != (test.want != "") || err != nil && (!errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), test.want)) {
+				t.Errorf("got %v, want %q", err, test.want)
+			}
+			var out bytes.Buffer
+			if err := writeRecovery(&out, test.r, test.others); err != nil || !strings.Contains(out.String(), test.shows) {
+				t.Errorf("%q is not in\n%s(%v)", test.shows, out.String(), err)
+			}
+		})
+	}
+}

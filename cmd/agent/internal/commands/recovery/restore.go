@@ -1,0 +1,263 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"ferryman/agent/plan"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/when"
+	"ferryman/internal/text/render"
+	"ferryman/model"
+
+	"github.com/spf13/cobra"
+)
+
+// restorer holds the flags of `ferryman restore`.
+type restorer struct {
+	cli.Console
+	to, fromBackup, node, reason     string
+	into, slot, repository           string
+	second, dry, yes, noWait, cancel bool
+	// local is the agent's report, once openCopier has asked for it.
+	local rpc.LocalReport
+}
+
+func restoreCommand() *cobra.Command {
+	var r restorer
+	c := &cobra.Command{Use: "restore --to TARGET", Short: "Restore the database from its backups", Args: cobra.NoArgs,
+		Long: `Replace the data of the whole cluster with those at TARGET: a time, an LSN, the ID of a
+backup, or "latest". A time without a zone is in this host's zone. PostgreSQL also accepts
+point:NAME for a restore point, and before-xid:ID or after-xid:ID for a transaction.
+
+One node restores a copy while the cluster keeps serving. Only when the copy has reached
+the target is the primary fenced and the copy promoted. The other nodes are then re-cloned.
+Changes after the target are no longer in the database; every node preserves its old data.
+NDB differs: it loads a backup only into a cluster without tables.
+
+With --into, restore a copy into a directory on this host instead, and leave the cluster
+alone. Run that as the database's user. With --repository, the copy can come from a repository
+that the desired state does not name.`,
+		Example: `ferryman restore --to "2027-01-15 09:30 UTC" --dry-run
+ferryman restore --to "10m ago"
+ferryman restore --to before-xid:48213377
+sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy
+sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository '{path: /mnt/old}'`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if r.to == "" && !r.cancel {
+				return cli.Usage("--to is missing; name a time, an LSN, a backup from `ferryman backups list`, or latest")
+			}
+			if c.Flags().Changed("into") && r.into == "" {
+				return cli.Usage("--into is empty; name a directory")
+			}
+			for _, name := range []string{"from-backup", "repository"} {
+				if flag := c.Flags().Lookup(name); flag.Changed && flag.Value.String() == "" {
+					return cli.Usage("--%s is empty; give it a value, or leave it out", name)
+				}
+			}
+			if r.slot != "" && r.into == "" {
+				return cli.Usage("--slot applies only to --into")
+			}
+			if r.repository != "" && r.into == "" {
+				return cli.Usage("--repository applies only to --into; to create a cluster from another repository, " +
+					"use backups.bootstrap.repository")
+			}
+			switch {
+			case r.cancel:
+				return r.SubmitAndSay(c, model.Request{Kind: model.RequestCancelRestore, Reason: r.reason},
+					"the restore is cancelled; the cluster keeps its data")
+			case r.into != "":
+				return r.With(c, func(client *rpc.ControlClient) error { return r.restoreInto(c, client) })
+			}
+			return r.WithReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
+				return r.restoreCluster(c, client, before)
+			})
+		}}
+	r.AddFlags(c)
+	f := c.Flags()
+	f.StringVar(&r.to, "to", "", "the `target`: a time, an LSN, a backup, point:NAME, before-xid:ID, after-xid:ID or latest")
+	f.StringVar(&r.fromBackup, "from-backup", "", "start from the backup with this `ID` instead of the last one "+
+		"before the target (PostgreSQL)")
+	secondFlag(c, &r.second)
+	f.StringVar(&r.repository, "repository", "", "with --into, read this repository: a YAML `file` with the keys of "+
+		"backups.repository, or those keys in braces")
+	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")
+	f.StringVar(&r.into, "into", "", "restore into this new or empty `directory` instead of replacing the cluster's data")
+	f.StringVar(&r.slot, "slot", "", "with --into, the service whose backups to read, if this node runs several")
+	f.StringVar(&r.reason, "reason", "", "reason for the request, shown in the list of events")
+	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
+	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")
+	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, unless it is already replacing the cluster's data; "+
+		"after an interrupted restore of NDB, keep the tables that it left")
+	for _, other := range []string{"to", "from-backup", "second", "node", "into", "dry-run"} {
+		c.MarkFlagsMutuallyExclusive("cancel", other)
+	}
+	c.MarkFlagsMutuallyExclusive("second", "repository")
+	c.MarkFlagsMutuallyExclusive("into", "node")
+	c.MarkFlagsMutuallyExclusive("into", "no-wait")
+	return c
+}
+
+// lsnForm requires five digits after the slash, so that a date such as 12/25 is not an LSN.
+var lsnForm = regexp.MustCompile(`^([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{5,8})$`)
+
+// target returns the target that the flags describe.
+func (r *restorer) target(catalog model.Catalog) (model.RestoreTarget, error) {
+	t, err := parseTarget(r.to, catalog, time.Now())
+	if t.FromBackup = r.fromBackup; err != nil {
+		return t, err
+	}
+	return t, t.Check(true) // the engine's limits are checked later
+}
+
+// parseTarget parses the value of --to. A backup that the catalog omits needs the prefix "backup:".
+func parseTarget(text string, catalog model.Catalog, now time.Time) (t model.RestoreTarget, err error) {
+	// A name is taken as it is, even with spaces around it.
+	if name, ok := strings.CutPrefix(text, "point:"); ok {
+		if name == "" {
+			return t, cli.Usage("--to: the name of the restore point is empty")
+		}
+		return model.RestoreTarget{RestorePoint: name}, nil
+	}
+	text = strings.TrimSpace(text)
+	kind, value, _ := strings.Cut(text, ":")
+	id, prefixed := strings.CutPrefix(text, "backup:")
+	switch lsn := lsnForm.FindStringSubmatch(text); {
+	case strings.EqualFold(text, "latest"):
+	case prefixed && id != "" || catalog.Index(id) >= 0:
+		t.Backup = id
+	case kind == "before-xid":
+		t.BeforeXID, err = parseXID(value)
+	case kind == "after-xid":
+		t.AfterXID, err = parseXID(value)
+	case kind == "xid":
+		return t, cli.Usage("--to: write before-xid:%s to leave the transaction out, or after-xid:%[1]s to include it", value)
+	case lsn != nil:
+		if t.Position, _ = strconv.ParseUint(fmt.Sprintf("%s%08s", lsn[1], lsn[2]), 16, 64); t.Position == 0 {
+			return t, cli.Usage("--to: %s is not a valid LSN", text)
+		}
+	default:
+		if t.Time, err = when.ParsePast(text, now); err != nil {
+			return t, cli.Usage("--to: %w; an LSN, backup:ID, point:NAME, before-xid:ID, after-xid:ID or latest can be "+
+				"given instead", err)
+		}
+		if t.Time = t.Time.UTC().Truncate(time.Microsecond); t.Time.Year() < 2000 {
+			return t, cli.Usage("--to: %s is earlier than any backup", text)
+		}
+	}
+	return t, err
+}
+
+func parseXID(text string) (uint64, error) {
+	xid, err := strconv.ParseUint(strings.TrimSpace(text), 10, 63)
+	if err != nil || xid == 0 {
+		return 0, cli.Usage("--to: %q is not a transaction ID, which is a decimal number", text)
+	}
+	return xid, nil
+}
+
+func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, before model.Report) error {
+	backups, err := findBackups(before.State, r.second)
+	if err != nil {
+		return err
+	}
+	request := model.Request{Kind: model.RequestRestore, Node: r.node, Reason: r.reason, Second: r.second}
+	if request.Restore, err = r.target(backups.Catalog); err != nil {
+		return err
+	}
+	// This also refuses what an older agent would drop from the request.
+	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &request}); err != nil {
+		return err
+	}
+	preview, err := plan.PreviewRestore(before)
+	if err != nil {
+		return err
+	}
+	if request.Restore = preview.Target; r.dry && preview.Target.NeedsSearch() {
+		if err := r.searchHere(c, client, &preview); err != nil {
+			return err
+		}
+	}
+	out := c.ErrOrStderr()
+	if r.dry {
+		out = c.OutOrStdout()
+	}
+	err = render.RestorePlan(out, before, render.RestorePreview(preview), cli.RenderStyle(out))
+	question := "Replace the data of cluster "
+	if preview.NeedsEmpty {
+		question = "Load the backup into cluster "
+	}
+	if err == nil && !r.dry && !r.yes {
+		err = cli.Confirm(c, question+model.ClusterName(before.State.Cluster)+"?",
+			"restore changes the data of the whole cluster; pass --yes to confirm")
+	}
+	if err != nil || r.dry {
+		return err
+	}
+	if before, err = r.Report(c, client); err != nil {
+		return err
+	}
+	if err := r.Submit(c, client, request); err != nil {
+		return err
+	}
+	cli.Say(c, "the restore continues if this command is interrupted; `ferryman restore --cancel` cancels it")
+	if r.noWait {
+		return nil
+	}
+	return r.wait(c, client, before.State.LastEvent)
+}
+
+// wait follows the restore that began after event seen, until clients can write again.
+func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64) error {
+	progress := newProgressPrinter(c)
+	var id uint64
+	began := seen
+	_, err := r.Await(c, client, 0, func(now model.Report) (bool, error) {
+		restore := now.State.Restore
+		if restore == nil || restore.ID <= began {
+			return false, nil
+		}
+		if id == 0 {
+			id = restore.ID
+		}
+		for _, e := range now.State.Events {
+			shown := slices.Contains([]string{"restore", "data", "step"}, e.Kind)
+			if e.Seq > max(seen, id) && shown && (e.Code != model.EventRestoreFinished || !e.Bad) {
+				cli.Say(c, "%s", model.Brief(e.Text))
+			}
+		}
+		seen = now.State.LastEvent
+		switch {
+		case restore.ID != id:
+			return true, errors.New("another restore has begun; see `ferryman events` for the result of this one")
+		case restore.In(model.RestoreFailed):
+			return true, fmt.Errorf("the restore did not complete: %s", restore.Reason)
+		case restore.Open():
+			progress.report(now)
+			return false, nil
+		}
+		// With required durability, commits wait until a replica has been re-cloned.
+		if err := cli.CanCommit(now); err != nil && now.State.Primary.Epoch > 0 {
+			progress.print(err.Error())
+			return false, nil
+		}
+		if w := now.AssessWrites(); now.State.Topology != nil && w.Status == model.WritesUnavailable {
+			progress.print("waiting until clients can write; see `ferryman status`")
+			return false, nil
+		}
+		return true, nil
+	})
+	if errors.Is(err, cli.ErrStillWaiting) {
+		return fmt.Errorf("%w; the restore continues, see `ferryman status`", err)
+	}
+	return err
+}

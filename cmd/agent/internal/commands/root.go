@@ -1,0 +1,89 @@
+// Package commands assembles and runs the command tree. Each folder below it is one group of the
+// help. The groups do not import each other; what they share is in ../cli and ../support.
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/commands/changes"
+	"ferryman/cmd/agent/internal/commands/monitoring"
+	"ferryman/cmd/agent/internal/commands/operations"
+	"ferryman/cmd/agent/internal/commands/recovery"
+	"ferryman/cmd/agent/internal/commands/servers"
+	"ferryman/cmd/agent/internal/commands/setup"
+
+	"github.com/spf13/cobra"
+)
+
+// Run runs one command line, and returns the exit status.
+func Run(ctx context.Context, version string, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	root := NewRoot(version)
+	root.SetArgs(args)
+	root.SetIn(stdin)
+	root.SetOut(stdout)
+	root.SetErr(stderr)
+	// An error before a command starts is a usage error.
+	began := false
+	root.PersistentPreRun = func(*cobra.Command, []string) { began = true }
+	c, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return cli.ExitOK
+	}
+	var status cli.ExitError
+	if errors.As(err, &status) {
+		if status.Err != nil {
+			cli.PrintError(stderr, status.Err)
+		}
+		return status.Code
+	}
+	if !began {
+		cli.PrintError(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)",
+			err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
+		return cli.ExitUsage
+	}
+	cli.PrintError(stderr, err)
+	return cli.ExitCode(err)
+}
+
+// The help lists commands in the order in which they are added, the most common first.
+func init() { cobra.EnableCommandSorting = false }
+
+// NewRoot returns the tree of all commands.
+func NewRoot(version string) *cobra.Command {
+	root := cli.Parent("ferryman", "Manage failover, rolling upgrades and scaling of a database cluster")
+	root.SilenceErrors, root.SilenceUsage = true, true
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if ours, ok := patronictlFlags[c.Name()+strings.TrimPrefix(err.Error(), "unknown flag:")]; ok {
+			return cli.Usage("%w; use %s", err, ours)
+		}
+		return cli.Usage("%w; see `%s --help`", err, c.CommandPath())
+	})
+	add := func(id, title string, commands []*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: id, Title: title})
+		for _, c := range commands {
+			c.GroupID = id
+			root.AddCommand(c)
+		}
+	}
+	add("monitoring", "Monitoring:", monitoring.Commands(version))
+	add("operations", "Operations:", operations.Commands())
+	add("changes", "Changes and upgrades:", changes.Commands())
+	add("recovery", "Recovery and backups:", recovery.Commands())
+	add("setup", "Setup:", setup.Commands())
+	add("servers", "Servers and demo:", servers.Commands(version))
+	root.AddCommand(append(patronictlCommands(), manCommand(), versionCommand(version), exitCodesTopic())...)
+	return root
+}
+
+func versionCommand(version string) *cobra.Command {
+	return &cobra.Command{Use: "version", Short: "Print the version", Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			_, err := fmt.Fprintln(c.OutOrStdout(), version)
+			return err
+		}}
+}

@@ -1,0 +1,239 @@
+// Package preview describes what a new desired state would do to a cluster.
+package preview
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"ferryman/agent/plan"
+	"ferryman/agent/source"
+	"ferryman/agent/state"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
+	"ferryman/internal/text/render"
+	"ferryman/model"
+)
+
+// Preview is what publishing a desired state would do.
+type Preview struct {
+	Changes  []edit.Change `json:"changes"`
+	Effects  []string      `json:"effects,omitempty"`
+	Warnings []string      `json:"warnings,omitempty"`
+	// Blockers would keep the rollout from updating any database. Check finds them.
+	Blockers []string `json:"blockers,omitempty"`
+	// Unchecked lists the preflight checks that Check could not make, or only in part.
+	Unchecked []string `json:"unchecked,omitempty"`
+	// Decision holds the first steps. Later ones depend on their outcomes.
+	Decision model.Decision `json:"decision"`
+
+	after        model.Report       // with the desired state accepted
+	repositories []model.Repository // to which backups would move
+}
+
+// New applies doc to a copy of the cluster's state and runs the planner on the result. It
+// returns the error with which the cluster would refuse doc. Signatures are not verified.
+func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
+	before := r.State
+	next := model.Accepted{Document: doc, Digest: source.Digest(doc), Envelope: envelope}
+	var old model.Accepted
+	if before.Accepted != nil {
+		old = *before.Accepted
+	}
+	descriptor := builtin.Get(doc.Database.Engine)
+	from, to := old.Document.Database.Parameters, doc.Database.Parameters
+	err := checkParameters(descriptor, old.Document.Database, doc.Database)
+	if err != nil {
+		return Preview{}, err
+	}
+	if old.Digest != next.Digest || state.ChangesBakeOnly(before, next) {
+		if r.State, _, err = state.Apply(before, state.Command{At: r.Time, Accept: &next}); err != nil {
+			return Preview{}, err
+		}
+	}
+	major := NeedsMajorUpgrade(r, r.State.Desired(model.PartDatabase))
+	p := Preview{Effects: effects(before, r.State, major), Warnings: render.SettingsWarnings(r), after: r}
+	if major && old.Digest == next.Digest { // `ferryman plan` describes the upgrade in progress
+		p.Effects = nil
+	}
+	p.Warnings = append(p.Warnings, majorWarnings(before, r.State)...)
+	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
+	if !major { // which neither restarts the primary in place nor switches over
+		p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
+	}
+	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
+	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
+	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
+	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
+		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
+	}
+	if len(old.Envelope) > 0 && len(envelope) == 0 {
+		p.Warnings = append(p.Warnings, "this cluster requires a signed desired state; see `ferryman desired sign`")
+	}
+	p.repositories = changedRepositories(before, r.State)
+	p.Decision = firstDecision(r)
+	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting
+		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w model.Wait) bool {
+			return w.Code == "unprotected-writes"
+		})
+	}
+	p.Changes, err = edit.Diff(old.Document, r.State.Accepted.Document)
+	return p, err
+}
+
+// checkParameters returns the errors in new or changed parameters that would block the rollout on
+// every host.
+func checkParameters(descriptor engine.Descriptor, from, to model.Database) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(to.Parameters)) {
+		value := to.Parameters[name]
+		old, set := from.Parameters[name]
+		changed := !set || old != value
+		if changed && descriptor.CheckParameter != nil {
+			errs = append(errs, descriptor.CheckParameter("", name, value))
+		}
+		if (changed || from.Confirms() == 0) && to.Confirms() > 0 && descriptor.CheckSynchronous != nil {
+			errs = append(errs, descriptor.CheckSynchronous(name, value))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
+	}
+	return nil
+}
+
+// quarantineWarnings covers a desired state that still names the version of an undone upgrade.
+func quarantineWarnings(s model.State, db model.Database) []string {
+	for _, q := range s.Quarantined {
+		if q.Key == db.Engine+"/"+db.Version {
+			return []string{fmt.Sprintf("database.version names the quarantined release %s, so the rollout will halt; "+
+				"set it to the running version too, or run `ferryman rollout lift %[1]s`", q.Key)}
+		}
+	}
+	return nil
+}
+
+// redundancyWarnings describes the failures that the cluster survives before a change of its size
+// or durability, but not after, and the restarts that it cannot hide from clients.
+func redundancyWarnings(before, after model.State) (warnings []string) {
+	if before.Accepted == nil || after.Topology != nil {
+		return nil
+	}
+	witnesses := 0
+	for _, m := range after.Members {
+		if m.Witness {
+			witnesses++
+		}
+	}
+	was, will := before.Accepted.Document, after.Accepted.Document
+	const quorumSurvivesOne = 3
+	if was.Nodes+witnesses >= quorumSurvivesOne && will.Nodes+witnesses < quorumSurvivesOne {
+		warnings = append(warnings, "with fewer than three nodes the agents have no quorum after the loss "+
+			"of a host, so there can be no automatic failover; keep a third node, or add a witness")
+	}
+	needsAll := func(doc model.Document) bool {
+		replicas := doc.Nodes - 1
+		for name, settings := range doc.NodeSettings {
+			if m, ok := after.Member(name); ok && !m.Witness && !settings.Synchronous() {
+				replicas--
+			}
+		}
+		if remote := remoteSynchronous(after, doc); doc.Database.SyncAcrossZones && remote >= doc.Database.Confirms() {
+			replicas = min(replicas, remote)
+		}
+		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= replicas
+	}
+	mayRestart := !before.Desired(model.PartDatabase).Target.Equal(after.Desired(model.PartDatabase).Target)
+	if needsAll(will) && (!needsAll(was) || mayRestart) {
+		warnings = append(warnings, "commits will need every replica that may be synchronous, so they will "+
+			"block while one of them or the primary is down or restarting; add a node, lower "+
+			"database.syncReplicas, or use durability: preferred")
+	}
+	return warnings
+}
+
+// remoteSynchronous counts the members outside the primary's zone that may be synchronous under
+// doc.
+func remoteSynchronous(s model.State, doc model.Document) (count int) {
+	home := s.Members[s.Primary.Node].Zone
+	for _, m := range s.Members {
+		if !m.Witness && home != "" && m.Zone != "" && m.Zone != home && doc.NodeSettings[m.Name].Synchronous() {
+			count++
+		}
+	}
+	return count
+}
+
+// firstDecision runs the planner past bookkeeping transitions, until it has steps or only waits.
+func firstDecision(r model.Report) (d model.Decision) {
+	const maxRounds = 8
+	for range maxRounds {
+		next := plan.Next(r.State, r.View, r.Time)
+		d.Steps, d.Waits, d.Moves = next.Steps, next.Waits, append(d.Moves, next.Moves...)
+		after, _, err := state.Apply(r.State, state.Command{At: r.Time, Moves: next.Moves})
+		if err != nil || len(next.Moves) == 0 || len(next.Steps) > 0 {
+			break
+		}
+		r.State = after
+	}
+	return d
+}
+
+// effects describes the disruption that going from before to after involves.
+func effects(before, after model.State, major bool) (lines []string) {
+	add := func(happens bool, format string, args ...any) {
+		if happens {
+			lines = append(lines, fmt.Sprintf(format, args...))
+		}
+	}
+	add(!before.Desired(model.PartAgents).Target.Equal(after.Desired(model.PartAgents).Target),
+		"the agents will be restarted in turn; the databases keep running")
+	from, to := before.Desired(model.PartDatabase).Target, after.Desired(model.PartDatabase).Target
+	restart := from.Version != to.Version || from.RestartGeneration != to.RestartGeneration
+	if after.Topology != nil {
+		lines = append(lines, roleEffects(before, after)...)
+	} else if major {
+		lines = append(lines, majorEffects(after)...)
+	} else {
+		add(from.Version != to.Version, "version %s will be installed on every node", to.Version)
+		add(restart, "every database will be restarted in turn, the primary last")
+		add(!restart && !maps.Equal(from.Parameters, to.Parameters),
+			"parameters will be applied node by node, with a restart if the database requires one")
+	}
+	if before.Accepted != nil {
+		was, will := before.Accepted.Document.Nodes, after.Accepted.Document.Nodes
+		add(will > was, "the cluster will grow from %d to %d nodes", was, will)
+		add(will < was, "the cluster will shrink from %d to %d nodes", was, will)
+	}
+	add(before.FailoverMode() != after.FailoverMode(), "failover will be %s", after.FailoverMode())
+	return lines
+}
+
+// Print writes the changes, effects, warnings and results of the checks.
+func (p Preview) Print(w io.Writer) error {
+	var out strings.Builder
+	if len(p.Changes) == 0 {
+		fmt.Fprintln(&out, "no differences from the active desired state")
+	}
+	for _, change := range p.Changes {
+		fmt.Fprintln(&out, change)
+	}
+	for _, effect := range p.Effects {
+		fmt.Fprintln(&out, "effect:", effect)
+	}
+	for _, warning := range p.Warnings {
+		fmt.Fprintln(&out, "warning:", warning)
+	}
+	for _, what := range p.Unchecked {
+		fmt.Fprintln(&out, "not checked:", what)
+	}
+	for _, why := range p.Blockers {
+		fmt.Fprintln(&out, "blocked:", why)
+	}
+	_, err := fmt.Fprintln(w, out.String())
+	return err
+}

@@ -1,0 +1,230 @@
+package quickstart
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ferryman/agent/config"
+	"ferryman/agent/rpc"
+	"ferryman/internal/engines/engine"
+)
+
+// recordingHost logs what is done to it.
+type recordingHost struct {
+	files map[string][]byte
+	log   strings.Builder
+}
+
+func (h *recordingHost) Run(_ context.Context, user, stdin string, argv ...string) (string, error) {
+	fmt.Fprintf(&h.log, "as %q: %s < %s\n", user, strings.Join(argv, " "), stdin)
+	return "", nil
+}
+
+func (h *recordingHost) Write(path string, content []byte, owner string) error {
+	fmt.Fprintf(&h.log, "%s of %q: %s\n", filepath.Base(path), owner, content)
+	return nil
+}
+
+func (h *recordingHost) Read(path string) ([]byte, error) { return h.files[filepath.Base(path)], nil }
+func (h *recordingHost) HasUser(name string) bool         { return name != "mysql" }
+
+func writeFiles(t *testing.T, root string, files map[string]string) {
+	t.Helper()
+	for path, content := range files {
+		path = filepath.Join(root, path)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+var debian = map[string]string{
+	"/etc/postgresql/15/main/postgresql.conf":  "port = 5433\ndata_directory = '/srv/pg'\n",
+	"/etc/redis/redis.conf":                    "port 6380\n",
+	"/lib/systemd/system/redis-server.service": "",
+}
+
+func TestDetect(t *testing.T) {
+	rhel := map[string]string{"/var/lib/pgsql/17/backups": "", "/usr/lib/systemd/system/postgresql-17.service": ""}
+	for _, tt := range []struct {
+		files  map[string]string
+		choice Choice
+		want   string
+	}{
+		{debian, Choice{}, "choose one with --unit"},
+		{debian, Choice{Engine: "postgres"}, "postgresql postgresql@15-main.service:5433 postgresql-15"},
+		{debian, Choice{Unit: "redis-server"}, "redis redis-server.service:6380 redis-server"},
+		{rhel, Choice{}, "postgresql postgresql-17.service:5432 postgresql17-server"},
+		{nil, Choice{}, "install the database's package"},
+		{nil, Choice{Engine: "ndb"}, "one or more of management, data, sql"},
+		{nil, Choice{Engine: "ndb", Roles: []string{"data"}}, "ndb ferryman-ndb@data.service:11860"},
+		{debian, Choice{Roles: []string{"data"}}, "--engine ndb"},
+	} {
+		root := t.TempDir()
+		writeFiles(t, root, tt.files)
+		d, found, err := Detect(root, tt.choice)
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = fmt.Sprintf("%s %s:%d %s", d.Name, found[0].Unit, found[0].Port, found[0].Package)
+		}
+		if !strings.Contains(got, tt.want) {
+			t.Errorf("%+v: got %q, want %q", tt.choice, got, tt.want)
+		}
+	}
+}
+
+func TestRefusalsOfRedisSayHowToProceed(t *testing.T) {
+	for directive, want := range map[string]string{
+		"port 0": "database.tls_ca_file", "aclfile /etc/redis/users.acl": "database.username",
+		"dir ./": "make it absolute", "dbfilename shop.rdb": "rename its files to dump.rdb",
+	} {
+		root := t.TempDir()
+		writeFiles(t, root, debian)
+		writeFiles(t, root, map[string]string{"/etc/redis/redis.conf": directive + "\n"})
+		_, found, err := Detect(root, Choice{Engine: "redis"})
+		if err == nil {
+			_, err = found[0].Examine(t.Context(), nil)
+		}
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %q", directive, err, want)
+		}
+	}
+}
+
+func TestChooseAddress(t *testing.T) {
+	parse := func(list string) (all []netip.Addr) {
+		for _, a := range strings.Fields(list) {
+			all = append(all, netip.MustParseAddr(a))
+		}
+		return all
+	}
+	for _, tt := range [][3]string{
+		{"10.0.0.1", "10.0.0.1 172.17.0.1", "n1"},
+		{"127.0.1.1", "10.0.0.1 2001:db8::1", "10.0.0.1"},
+		{"", "2001:db8::1", "2001:db8::1"},
+		{"127.0.1.1", "10.0.0.1 172.17.0.1", ""},
+	} {
+		if got, err := chooseAddress("n1", parse(tt[0]), parse(tt[1])); got != tt[2] || (err == nil) != (got != "") {
+			t.Errorf("%q: got %q, %v", tt, got, err)
+		}
+	}
+}
+
+func TestPlan(t *testing.T) {
+	packaged, err := os.ReadFile("../../../../../configs/agent.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	holding := func(kind engine.ContentKind) engine.Content {
+		return engine.Content{Kind: kind, Paths: []string{"/srv/pg"}}
+	}
+	invited := func(secrets rpc.Secrets) *rpc.Invitation {
+		return &rpc.Invitation{Engine: "postgresql", Username: "ferryman", Members: []string{"n0:7440"}, HasSecrets: true, Secrets: &secrets}
+	}
+	password := rpc.Secrets{Password: []byte("theirs")}
+	beside := func(unit string) []config.Config {
+		other := config.Default()
+		other.Database.Engine, other.Database.Unit = "postgresql", unit
+		return []config.Config{other}
+	}
+	for name, tt := range map[string]struct {
+		request   Request
+		choice    Choice
+		instance  string
+		witness   bool
+		want, not string // lines
+	}{
+		"unused": {request: Request{Content: holding(engine.UnusedDatabase)},
+			want: "database-password of \"postgres\"\nmode: automatic\nsystemctl stop\n/srv/pg <\ninit orders\npackages of \"\": postgresql-15"},
+		"data":            {request: Request{Content: holding(engine.PrimaryData)}, want: "pass --adopt", not: "systemctl"},
+		"adopted":         {request: Request{Content: holding(engine.PrimaryData), Adopt: true}, want: "mode: manual", not: "systemctl stop\nmv "},
+		"replaced":        {request: Request{Content: holding(engine.PrimaryData), ReplaceData: true}, want: "as \"postgres\": sh -c for path"},
+		"a replica first": {request: Request{Content: holding(engine.ReplicaData)}, want: "is a replica", not: "systemctl"},
+		"a replica joins": {request: Request{Content: holding(engine.ReplicaData), Invitation: invited(password), Token: "T"},
+			want: "of \"postgres\": theirs\n- n0:7440\nagent.yaml < T", not: "systemctl stop\nmv \ndesired.yaml of"},
+		"a primary joins": {request: Request{Content: holding(engine.PrimaryData), Invitation: invited(password)},
+			want: "--replace-data", not: "systemctl"},
+		"a server that runs elsewhere": {request: Request{Running: true, ReplaceData: true}, want: "cannot be examined", not: "systemctl"},
+		"a mount point": {request: Request{Content: engine.Content{Kind: engine.UnusedDatabase, Unmovable: "mounted"}},
+			want: "cannot be moved aside", not: "systemctl"},
+		"no secrets": {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql"}}, want: "--with-secrets"},
+		"signed":     {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql", Signed: true}}, want: "never taken from another host"},
+		"a backup secret": {request: Request{Invitation: invited(rpc.Secrets{Password: []byte("p"), Backups: []rpc.BackupSecret{{Name: "encryption-key", Content: []byte("k")}}})},
+			want: "encryption-key of \"postgres\": k"},
+		"a path from the peer": {request: Request{Invitation: invited(rpc.Secrets{Backups: []rpc.BackupSecret{{Set: "..", Name: "encryption-key"}}})},
+			want: "unknown name", not: "encryption-key of"},
+		"a rule from the peer": {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql", Username: "all all trust #"}}, want: "needs quoting"},
+		"roles": {choice: Choice{Engine: "ndb", Roles: []string{"data"}}, request: Request{Invitation: &rpc.Invitation{Engine: "ndb"}},
+			want: "useradd\nservices:\ntier: data", not: "database-password"},
+		"a role without backups": {choice: Choice{Engine: "ndb", Roles: []string{"management"}}, not: "encryption-key",
+			request: Request{Invitation: &rpc.Invitation{Engine: "ndb", HasSecrets: true,
+				Secrets: &rpc.Secrets{Backups: []rpc.BackupSecret{{Name: "encryption-key"}}}}}},
+		"a witness": {witness: true, request: Request{Invitation: invited(password)},
+			want: "witness: true\nas \"ferryman\": ferryman join", not: "database-password\nsystemctl stop\nencryption-key"},
+		"a named instance": {instance: "shop", request: Request{Port: 7441, Neighbours: beside("postgresql@15-other")},
+			want: "agent.yaml of\naddress: n1:7441\nlisten: :7441\nenable --now ferryman@shop.service"},
+		"the port of another instance": {instance: "shop", request: Request{Neighbours: beside("postgresql@15-other")},
+			want: "node.listen :7440 conflicts\n--port", not: "systemctl"},
+		"the database of another instance": {instance: "shop", want: "postgresql@15-main conflicts", not: "systemctl",
+			request: Request{Port: 7441, Neighbours: beside("postgresql@15-main"), Content: holding(engine.UnusedDatabase)}},
+		"roles without a file": {choice: Choice{Engine: "ndb", Roles: []string{"management", "sql"}}, want: "--desired"},
+	} {
+		root, host, r := t.TempDir(), &recordingHost{}, tt.request
+		writeFiles(t, root, debian)
+		writeFiles(t, root, map[string]string{"agent.yaml": string(packaged)})
+		r.Host, r.Out, r.Program, r.ConfigPath = host, io.Discard, "ferryman", filepath.Join(root, "agent.yaml")
+		r.Name, r.Address, r.Cluster, r.Nodes = "n1", "n1", "orders", 3
+		if tt.instance != "" {
+			r.ConfigPath = filepath.Join(root, config.Instance(tt.instance).ConfigFile())
+		}
+		if tt.choice.Engine == "" {
+			tt.choice.Engine = "postgresql"
+		}
+		if r.Base, err = Base(r.ConfigPath); err != nil {
+			t.Fatal(err)
+		}
+		if r.Engine, r.Services, err = Detect(root, tt.choice); err != nil {
+			t.Fatal(err)
+		}
+		if tt.witness {
+			r.Services = nil
+		}
+		changes, err := Plan(r)
+		for _, c := range changes {
+			if strings.Contains(c.Description, "theirs") {
+				t.Errorf("%s: the plan shows the password: %s", name, c.Description)
+			}
+			err = c.Apply(t.Context())
+		}
+		got := fmt.Sprint(host.log.String(), err)
+		for lines, wanted := range map[string]bool{tt.want: true, tt.not: false} {
+			for line := range strings.Lines(lines) {
+				if line = strings.TrimSuffix(line, "\n"); strings.Contains(got, line) != wanted {
+					t.Errorf("%s: want %q to appear = %t, got:\n%s", name, line, wanted, got)
+				}
+			}
+		}
+	}
+}
+
+func TestAHostThatIsConfiguredByHandIsLeftAlone(t *testing.T) {
+	for _, files := range []map[string]string{
+		{"agent.yaml": "database: {engine: redis}"},
+		{"agent.yaml": "", "agent.d/node.yaml": "join: [\"n1:7440\"]"},
+	} {
+		root := t.TempDir()
+		writeFiles(t, root, files)
+		if _, err := Base(filepath.Join(root, "agent.yaml")); !strings.Contains(fmt.Sprint(err), "already configured") {
+			t.Errorf("%v: got %v, want a refusal", files, err)
+		}
+	}
+}
