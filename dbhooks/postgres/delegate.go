@@ -128,9 +128,9 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 	return e.server.ClusterInfoChanged(ctx)
 }
 
-// Command prepares a start that accepts no writes. The data of a primary wait at a gate; all others
-// start as a standby, and an empty directory gets a placeholder database first. During a pause the
-// data start as the operator has left them.
+// Command prepares a start that accepts no writes. An empty directory gets a placeholder database.
+// That and the data of a primary wait at a gate; all others start as a standby. During a pause the
+// cluster's data start as the operator has left them.
 func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
 		return e.reserve.Command(ctx, u, home)

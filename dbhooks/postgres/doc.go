@@ -12,7 +12,7 @@
 //     standby. See docs/decisions/0013-postgresql-restart.md.
 //   - Only the cluster's timelines. A script around restore_command hides archived history files.
 //   - A process without data. Command creates a placeholder database in an empty directory. It
-//     counts as no data until initialise, and a clone replaces it.
+//     waits at the gate and counts as no data until initialise, and a clone replaces it.
 //   - Fencing. The fence is a fast shutdown (SIGINT), which is complete once pg_control records
 //     the shutdown checkpoint. The engine does not wait for a slow archiver.
 //   - The position of a stopped server. The engine reads the WAL from the last checkpoint to the

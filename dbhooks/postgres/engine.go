@@ -71,7 +71,7 @@ func New(cfg dbhooks.Config) *Engine {
 	e.access = access.New(e.cfg, e.data, e.dialer, e.settings)
 	e.archive = archiving.New(e.cfg, e.data, e.dialer, e.settings)
 	e.server = server.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.access, e.archive)
-	e.repair = repair.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive)
+	e.repair = repair.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server)
 	e.replication = replication.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.server)
 	e.slots = replication.NewSlotKeeper(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
 	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
@@ -150,9 +150,6 @@ func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Re
 	case model.OpVerify:
 		return e.replication.Verify(ctx, args)
 	case model.OpClone, model.OpRewind:
-		if err := e.server.StopGate(ctx); err != nil {
-			return model.Result{}, err
-		}
 		return e.repair.Run(ctx, op, args)
 	case model.OpPreflight:
 		if args.Alone {
@@ -167,6 +164,11 @@ func (e *Engine) doInSession(ctx context.Context, op model.Op, args model.Args) 
 	data, err := e.data.Path()
 	if err != nil {
 		return model.Result{}, err
+	}
+	if op == model.OpInitialise {
+		if err := e.server.StartPlaceholder(ctx, data); err != nil {
+			return model.Result{}, err
+		}
 	}
 	if op == model.OpCheckpoint && e.server.FindGate(data) != nil { // nothing is in memory
 		return model.Result{}, nil

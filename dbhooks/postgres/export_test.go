@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -32,4 +33,9 @@ func (e *Engine) StallRemote() {
 // ExpireArchiveTimers makes the next round of upkeep act as if a long time had passed.
 func (e *Engine) ExpireArchiveTimers() {
 	e.archive.ExpireTimers()
+}
+
+// StartPlaceholder starts the placeholder database without initializing it.
+func (e *Engine) StartPlaceholder(ctx context.Context, data string) error {
+	return e.server.StartPlaceholder(ctx, data)
 }

@@ -409,8 +409,7 @@ func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *res
 		if dir := r.volumes().Spare(r.Aside).Data(); strings.HasPrefix(r.Aside, datadir.AsidePrefix) && fsutil.Exists(dir) {
 			r.Preserved = dir // a start of the server has finished an interrupted move
 		}
-		c, unreadable := control.Read(data)
-		blank := unreadable == nil && c.System == st.Blank
+		blank := st.IsPlaceholder(data)
 		if r.Aside, r.Vacated = datadir.NewSuffix(datadir.AsidePrefix), false; blank {
 			r.Aside = datadir.NewSuffix(datadir.CopyPrefix)
 		}

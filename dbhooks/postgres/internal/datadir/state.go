@@ -17,8 +17,8 @@ import (
 type State struct {
 	dbhooks.Marker
 	Initialised bool `json:"initialised"` // the cluster's database was first created on this node
-	// Blank is the system identifier of the placeholder database, which only lets the server start
-	// on a node without data. Any other identifier is a real database, whoever created it.
+	// Blank is the system identifier of the placeholder database, which a node has until it is
+	// initialized or cloned. Any other identifier is a real database, whoever created it.
 	Blank string `json:"blank,omitempty"`
 	// Stock means that the configuration files in the data directory are those that initdb wrote
 	// for the placeholder.
@@ -85,6 +85,12 @@ func (d *Dir) SystemID(st State) string {
 		return c.System
 	}
 	return ""
+}
+
+// IsPlaceholder reports whether data holds the placeholder database.
+func (st State) IsPlaceholder(data string) bool {
+	c, err := control.Read(data)
+	return err == nil && c.System == st.Blank
 }
 
 // CheckSystem fails if an operator has replaced the cluster's database with another. Only that

@@ -242,7 +242,7 @@ func (j *job) setAside(ctx context.Context) (aside string, err error) {
 		return "", nil
 	}
 	suffix := datadir.NewSuffix(datadir.AsidePrefix)
-	if ctl, err := control.Read(j.path); err == nil && ctl.System == st.Blank {
+	if st.IsPlaceholder(j.path) {
 		suffix = datadir.NewSuffix(datadir.CopyPrefix)
 	}
 	here, err := j.data.Vacate(ctx, &st, j.path, suffix)

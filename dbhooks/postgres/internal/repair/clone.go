@@ -70,8 +70,9 @@ func (m *Manager) clone(
 	if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
 		return result, err
 	}
-	if args.Force {
-		// A standby that kept streaming would acknowledge commits that the copy lacks.
+	// A standby that kept streaming would acknowledge commits that the copy lacks, and an unrelated
+	// database would answer the cluster's clients.
+	if args.Force || usable && own.System != source.Lineage.System {
 		if err := c.stopServer(ctx); err != nil {
 			return result, err
 		}
@@ -92,7 +93,7 @@ func (m *Manager) clone(
 	if err := primary.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
 		return result, err
 	}
-	if result.SetAside, err = c.Swap(ctx, own.System != "" && own.System == st.Blank); err != nil {
+	if result.SetAside, err = c.Swap(ctx); err != nil {
 		return result, err
 	}
 	m.condition.SetDiverged("")
@@ -227,17 +228,20 @@ func (c *Clone) Attempt(origin string, fill func(datadir.Volumes) error) error {
 
 // Swap replaces the old data with the copy. It returns the directory in which they are preserved,
 // unless they were the placeholder.
-func (c *Clone) Swap(ctx context.Context, blank bool) (aside string, err error) {
+func (c *Clone) Swap(ctx context.Context) (aside string, err error) {
 	unlock, err := c.data.Lock()
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	suffix := datadir.NewSuffix(datadir.AsidePrefix)
+	if err := c.server.StopGate(ctx); err != nil {
+		return "", err
+	}
+	data := c.Volumes.Data()
+	suffix, blank := datadir.NewSuffix(datadir.AsidePrefix), c.State.IsPlaceholder(data)
 	if blank {
 		suffix = datadir.NewSuffix(datadir.CopyPrefix)
 	}
-	data := c.Volumes.Data()
 	if !datadir.HasVersionFile(data) && len(fsutil.Entries(filepath.Join(data, datadir.TablespaceLinks))) > 0 {
 		// The version selects the directory to preserve in each tablespace.
 		if err := fsutil.Generate(filepath.Join(data, "PG_VERSION"), []byte(c.Needs.Major+"\n")); err != nil {

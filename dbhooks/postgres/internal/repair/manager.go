@@ -6,6 +6,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 )
@@ -19,15 +20,16 @@ type Manager struct {
 	dialer    *session.Dialer
 	settings  *serverconf.Manager
 	archive   *archiving.Manager
+	server    *server.Controller
 }
 
 // New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
-	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager,
+	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
 ) *Manager {
 	return &Manager{
 		cfg: cfg, condition: condition, data: data, programs: programs, dialer: dialer,
-		settings: settings, archive: archive,
+		settings: settings, archive: archive, server: server,
 	}
 }

@@ -29,6 +29,9 @@ func (m *Manager) Run(
 	if err := CheckReplaceable(st, data, args); err != nil {
 		return model.Result{}, err
 	}
+	if err := m.server.PrepareRepair(ctx, st, data); err != nil {
+		return model.Result{}, err
+	}
 	own, damage := m.data.Inspect(data)
 	if op == model.OpClone {
 		return m.clone(ctx, st, own.Position, args)

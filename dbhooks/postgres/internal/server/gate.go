@@ -34,7 +34,7 @@ const gatePrefix = ".ferryman-gate."
 const gateScript = `trap 'exit 0' INT TERM; trap '' HUP
 rm -f ` + gatePrefix + `*; fifo=` + gatePrefix + `
 mkfifo -m 600 ${fifo}new && exec 3<>${fifo}new && mv ${fifo}new $fifo$$ || exit
-echo 'ferryman: PostgreSQL last ran as the primary; waiting for the cluster to assign its role' >&2
+echo 'ferryman: PostgreSQL will start once the cluster has assigned its role' >&2
 read -r options <&3 && cd "$3" && exec "$@" $options 3<&-`
 
 // gated returns a command line that runs args once an operation releases it.
@@ -161,6 +161,15 @@ func (c *Controller) StopGate(ctx context.Context) error {
 	})
 }
 
+// PrepareRepair stops a former primary's gate, or a placeholder that is running and would answer
+// clients. A placeholder's gate stays, so that the service does not count as down during a clone.
+func (c *Controller) PrepareRepair(ctx context.Context, st datadir.State, data string) error {
+	if st.IsPlaceholder(data) {
+		return postmaster.StopOrKill(ctx, data)
+	}
+	return c.StopGate(ctx)
+}
+
 // GateStatus completes out and returns true if the unit's process is a gate.
 func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data string, out *model.Instance) bool {
 	if p != nil {
@@ -180,15 +189,17 @@ func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data
 			out.Version = release
 		}
 	}
-	out.Version, out.Role = cmp.Or(out.Version, c.programs.ServerVersion(ctx)), model.RoleReplica
-	out.Reason = "the server last ran as the primary and is waiting for the " +
-		"cluster to assign its role"
-	failed := c.condition.HasStartFailed()
-	if failed {
+	out.Version = cmp.Or(out.Version, c.programs.ServerVersion(ctx))
+	out.Reason = "waiting to be initialized or cloned"
+	if out.Initialised {
+		out.Role = model.RoleReplica
+		out.Reason = "the server last ran as the primary and is waiting for the cluster to assign its role"
+	}
+	if c.condition.HasStartFailed() {
 		out.Reason = "PostgreSQL failed to start and is waiting for the next attempt: " +
 			cmp.Or(c.data.LastLoggedError(data), "see the server log")
 	}
-	if cluster, _ := dbhooks.ReadClusterInfo(c.cfg.Dir); cluster.Paused {
+	if cluster, _ := dbhooks.ReadClusterInfo(c.cfg.Dir); cluster.Paused && out.Initialised {
 		out.Reason = "PostgreSQL has not started: the cluster was paused before the server was assigned " +
 			"a role (primary or standby); restart its unit with systemctl, or run `ferryman resume`"
 		out.Warnings = append(out.Warnings, out.Reason)

@@ -11,11 +11,13 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/host/atomicfile"
@@ -30,8 +32,8 @@ host    all             all             all                     scram-sha-256
 host    replication     all             all                     scram-sha-256
 `
 
-// createPlaceholder creates an empty database, because PostgreSQL cannot run without one. It counts
-// as no data until initialise, and a clone replaces it.
+// createPlaceholder creates an empty database. It counts as no data and does not start until
+// initialise, and a clone replaces it.
 func (c *Controller) createPlaceholder(ctx context.Context, st *datadir.State, data string) error {
 	if c.cfg.Password == "" {
 		return fmt.Errorf("%w: a new database needs a password for the agents and "+
@@ -128,6 +130,35 @@ func (c *Controller) initdb(ctx context.Context, to datadir.Volumes) error {
 	}
 	_, err = rules.WriteString(defaultHBARules)
 	return errors.Join(err, rules.Close())
+}
+
+// StartPlaceholder releases the gate of the placeholder, if it has one, and waits until the server
+// accepts connections. A database that cannot start thus never becomes the cluster's.
+func (c *Controller) StartPlaceholder(ctx context.Context, data string) error {
+	g := c.FindGate(data)
+	st, err := c.data.LoadState()
+	if err != nil || g == nil || c.data.SystemID(st) != "" {
+		return err
+	}
+	if !st.IsPlaceholder(data) { // the directory was wiped, and the next start fills it again
+		return errors.Join(datadir.ErrNoData, c.StopGate(ctx))
+	}
+	// The parameters may have changed. The release finds the options again.
+	if _, _, err := c.prepareRole(ctx, st, data); err != nil {
+		return err
+	}
+	defer c.settings.AllowFetch()
+	p, err := c.ReleaseAsStandby(ctx, g)
+	if err == nil {
+		err = dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+			if !p.Alive() {
+				return false, "", postmaster.ErrExited
+			}
+			return p.Phase() == "ready", "PostgreSQL is not accepting connections yet", nil
+		})
+	}
+	c.condition.SetStartFailed(errors.Is(err, postmaster.ErrExited))
+	return err
 }
 
 // Initialise turns the placeholder into the cluster's database.

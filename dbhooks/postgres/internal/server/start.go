@@ -20,9 +20,9 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 )
 
-// Command prepares a start that accepts no writes. The data of a primary wait at a gate; all others
-// start as a standby, and an empty directory gets a placeholder database first. During a pause the
-// data start as the operator has left them.
+// Command prepares a start that accepts no writes. An empty directory gets a placeholder database.
+// That and the data of a primary wait at a gate; all others start as a standby. During a pause the
+// cluster's data start as the operator has left them.
 func (c *Controller) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	cmd, err := c.prepareCommand(ctx, home)
 	if err != nil {
@@ -72,7 +72,8 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 		options = append(options, conf.Set(conf.ReleaseSetting, release.Version))
 	}
 	args := append([]string{program, "-D", data}, conf.AsArguments(options)...)
-	if waits {
+	// A placeholder would reject every login, at which libpq stops instead of trying the next host.
+	if waits || st.IsPlaceholder(data) {
 		args = gated(args)
 	}
 	return dbhooks.Command{Exec: args, Env: c.programs.ServerEnvironment(), Dir: c.cfg.Dir}, nil

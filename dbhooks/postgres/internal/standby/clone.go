@@ -13,7 +13,6 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/backup"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/repair"
@@ -39,7 +38,7 @@ func (m *Manager) clone(
 	if st.Epoch < args.Epoch { // from now on, data in this directory are the cluster's own
 		err = m.data.ReplaceState(&st, joined)
 	}
-	if err = cmp.Or(err, m.server.StopGate(ctx)); err == nil && st.Torn {
+	if err = cmp.Or(err, m.server.PrepareRepair(ctx, st, data)); err == nil && st.Torn {
 		err = m.data.ClearTorn(ctx, &st, data)
 	}
 	if err = cmp.Or(err, m.data.RemoveTemporary(data)); err != nil {
@@ -53,8 +52,7 @@ func (m *Manager) clone(
 	if err := m.settings.DisableInvalidSettings(ctx, c.Volumes.Spare(c.Suffix).Data()); err != nil {
 		return result, err
 	}
-	held, unreadable := control.Read(data)
-	if result.SetAside, err = c.Swap(ctx, unreadable == nil && held.System == st.Blank); err != nil {
+	if result.SetAside, err = c.Swap(ctx); err != nil {
 		return result, err
 	}
 	if joined, err = c.State.JoinRemote(args.Epoch); err != nil {
