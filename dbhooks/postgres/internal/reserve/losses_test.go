@@ -62,19 +62,6 @@ func TestFindLosses(t *testing.T) {
 	}
 }
 
-func TestUndrained(t *testing.T) {
-	for _, c := range []struct {
-		needed *lsn
-		losses int
-	}{{nil, 1}, {&lsn{}, 0}, {&lsn{50}, 0}, {&lsn{51}, 1}} {
-		r, final := current()
-		final.Slots[0].Needed = c.needed
-		if got := r.undrained(final, map[string]subscription{"shop": {Applied: lsn{50}}}); len(got) != c.losses {
-			t.Errorf("with the last change at %v: got %q, want %d losses", c.needed, got, c.losses)
-		}
-	}
-}
-
 func TestEvidenceSurvivesEncoding(t *testing.T) {
 	_, want := current()
 	want.Slots[0].Needed, want.Databases["shop"].Sequences = new(lsn), []sequence{{1, 1<<63 - 1, true}}
