@@ -390,7 +390,7 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 
 	lost.primary.start()
 	lost.primary.promoteAt(1)
-	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), model.ErrInvalid, "belongs to cluster shop-2")
+	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), model.ErrInvalid, "belongs to another cluster, shop-2")
 	lost.insert(9)
 	lost.switchSegment()
 	lost.primary.tended("the former owner cannot archive", func(in model.Instance) bool {
@@ -447,7 +447,7 @@ func TestManagedBackupRejectsBadInput(t *testing.T) {
 	other := *c
 	other.repository.Cluster = "shop-2"
 	other.bootstrap(newInstance(t, server(t), nil))
-	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), model.ErrInvalid, "belongs to cluster shop-1")
+	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), model.ErrInvalid, "belongs to another cluster, shop-1")
 	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
 	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), model.ErrInvalid, "holds another database")
 	c.prepare() // takes over a stanza without an owner

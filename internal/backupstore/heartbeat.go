@@ -3,10 +3,6 @@ package backupstore
 import (
 	"bytes"
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"path"
 	"time"
 )
@@ -27,11 +23,11 @@ type Tenure struct {
 // ReadTenure reads the owner record in a folder of store, and the heartbeat beside it. If only the
 // heartbeat is unreadable, it returns the owner together with the error.
 func ReadTenure(ctx context.Context, store Store, folder string) (Tenure, error) {
-	var owner, beat Tenure
-	if err := readJSON(ctx, store, path.Join(folder, ownerName), &owner); err != nil || owner.Cluster == "" {
+	owner, err := ReadOwner[Owner](ctx, store, folder)
+	if err != nil || owner.Cluster == "" {
 		return Tenure{}, err
 	}
-	err := readJSON(ctx, store, path.Join(folder, heartbeatName), &beat)
+	beat, err := ReadJSON[Tenure](ctx, store, path.Join(folder, heartbeatName), maxRecord)
 	if err != nil || beat.Cluster != owner.Cluster {
 		return Tenure{Cluster: owner.Cluster}, err
 	}
@@ -42,28 +38,4 @@ func ReadTenure(ctx context.Context, store Store, folder string) (Tenure, error)
 func WriteHeartbeat(ctx context.Context, store Store, folder string, t Tenure) error {
 	record := encode(t)
 	return store.Put(ctx, path.Join(folder, heartbeatName), bytes.NewReader(record), int64(len(record)))
-}
-
-// readJSON leaves record unchanged if the object does not exist.
-func readJSON(ctx context.Context, store Store, name string, record any) error {
-	text, err := readRecord(ctx, store, name)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil
-	case err == nil && json.Unmarshal(text, record) != nil:
-		return fmt.Errorf("%s is %w: it is not valid JSON", name, ErrDamaged)
-	}
-	return err
-}
-
-// ReplacedError means that a standby of the cluster was promoted, and has taken the repository.
-type ReplacedError struct{ By string }
-
-func (e ReplacedError) Error() string {
-	return "standby cluster " + e.By + " was promoted in place of this cluster"
-}
-
-// ReclaimAdvice tells an operator how to get a repository back from its present owner.
-func ReclaimAdvice(owner string) string {
-	return fmt.Sprintf("if %s was only a drill, run `ferryman backups reclaim %[1]s`", owner)
 }

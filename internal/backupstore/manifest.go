@@ -89,7 +89,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (Manifest, error) 
 		return Manifest{}, fmt.Errorf("backup %.40q was %w in %s: that is not a backup ID", id, ErrNotFound,
 			r.store)
 	}
-	record, err := readRecord(ctx, r.store, path.Join(backupsFolder, id, manifestName))
+	record, err := readRecord(ctx, r.store, path.Join(backupsFolder, id, manifestName), maxRecord)
 	if errors.Is(err, fs.ErrNotExist) {
 		return Manifest{}, fmt.Errorf("backup %s was %w in %s; it has expired, or the nodes do not share "+
 			"one repository", id, ErrNotFound, r.store)

@@ -2,8 +2,8 @@ package backupstore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,12 +15,8 @@ import (
 )
 
 const (
-	ownerName     = "owner.json"
 	keyName       = "key.age"
 	backupsFolder = "backups"
-
-	// maxRecord limits the size of the objects that are read into memory.
-	maxRecord = 4 << 20
 
 	// keyWork is the scrypt work factor of a new key, which takes 32 MiB to unlock. maxKeyWork is
 	// what the age command uses, so that users can change the passphrase with it.
@@ -58,10 +54,10 @@ type Options struct {
 	Reclaim string
 }
 
-// owner is the content of owner.json.
-type owner struct {
-	Cluster string `json:"cluster"`
-	Engine  string `json:"engine"`
+// ownerRecord is the content of owner.json.
+type ownerRecord struct {
+	Owner
+	Engine string `json:"engine"`
 	// Disowned are the IDs of the backups that other clusters took before the repository was
 	// reclaimed from them. They do not have the owner's data.
 	Disowned []string `json:"disowned,omitempty"`
@@ -70,14 +66,15 @@ type owner struct {
 // Repository holds the backups of one cluster.
 type Repository struct {
 	store    Store
-	self     owner
+	self     ownerRecord
 	readOnly bool
 	key      *age.X25519Identity // nil if backups are not encrypted
 }
 
 // Open opens the repository in store and checks its owner and passphrase.
 func Open(ctx context.Context, store Store, o Options) (*Repository, error) {
-	r := &Repository{store: store, self: owner{Cluster: o.Cluster, Engine: o.Engine}, readOnly: o.Access == Read}
+	r := &Repository{store: store, self: ownerRecord{Owner: Owner{Cluster: o.Cluster}, Engine: o.Engine},
+		readOnly: o.Access == Read}
 	if err := r.open(ctx, o); err != nil {
 		return nil, fmt.Errorf("cannot open backup repository %s: %w", store, err)
 	}
@@ -85,34 +82,31 @@ func Open(ctx context.Context, store Store, o Options) (*Repository, error) {
 }
 
 func (r *Repository) open(ctx context.Context, o Options) error {
-	current, err := r.readOwner(ctx)
-	if errors.Is(err, fs.ErrNotExist) {
+	current, err := ReadOwner[ownerRecord](ctx, r.store, "")
+	if err == nil && current.Cluster == "" {
 		current, err = r.create(ctx, o)
 	}
-	foreign := current.Cluster != o.Cluster
-	reclaims := o.Access == Write && o.Reclaim != "" && foreign && (current.Cluster == o.Reclaim || current.Cluster == "")
 	switch {
 	case err != nil:
 		return err
 	case current.Engine != o.Engine:
 		return fmt.Errorf("%w: this path contains %s backups of cluster %s; choose another path", ErrNotOwner,
 			current.Engine, current.Cluster)
-	case o.Access == Write && foreign && !reclaims:
-		return notOwner(current)
+	case o.Access == Read:
+		r.self.Disowned = current.Disowned
+		return r.unlock(ctx, o.Passphrase)
 	}
-	if err := r.unlock(ctx, o.Passphrase); err != nil {
+	claim := Claim{Cluster: o.Cluster, TakeOver: o.Access == TakeOver, Reclaim: o.Reclaim}
+	if err = claim.Check(current.Owner); err == nil {
+		err = r.unlock(ctx, o.Passphrase)
+	}
+	if r.self.Disowned = current.Disowned; err == nil && claim.Reclaims(current.Owner) {
+		err = r.disownLaterBackups(ctx)
+	}
+	if err != nil || current.Cluster == o.Cluster {
 		return err
 	}
-	if r.self.Disowned = current.Disowned; reclaims {
-		if err := r.disownLaterBackups(ctx); err != nil {
-			return err
-		}
-	}
-	if reclaims || o.Access == TakeOver && foreign {
-		record := encode(r.self)
-		return r.store.Put(ctx, ownerName, bytes.NewReader(record), int64(len(record)))
-	}
-	return nil
+	return WriteOwner(ctx, r.store, "", r.self, false)
 }
 
 // disownLaterBackups marks the backups that other clusters have taken since this one's first.
@@ -129,28 +123,23 @@ func (r *Repository) disownLaterBackups(ctx context.Context) error {
 	return err
 }
 
-func notOwner(current owner) error {
-	return fmt.Errorf("%w, %s; %s, and otherwise give each cluster its own path", ErrNotOwner, current.Cluster,
-		ReclaimAdvice(current.Cluster))
-}
-
 // create handles a store without an owner record, and returns the owner to go by.
-func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
+func (r *Repository) create(ctx context.Context, o Options) (none ownerRecord, err error) {
 	objects, err := r.store.List(ctx, backupsFolder)
 	switch {
 	case err != nil:
-		return owner{}, err
+		return none, err
 	case len(objects) == 0 && o.Access == Read:
-		return owner{}, fmt.Errorf("%w: no backup has been written there; check the path", ErrNotFound)
+		return none, fmt.Errorf("%w: no backup has been written there; check the path", ErrNotFound)
 	case len(objects) == 0 && o.Existed:
-		return owner{}, ErrEmptied
+		return none, ErrEmptied
 	case len(objects) > 0 && o.Access == Write && o.Reclaim == "":
 		// Expiry would delete backups that may be another cluster's.
-		return owner{}, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
+		return none, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
 			"another path", ErrNotOwner,
 			ownerName)
 	case len(objects) > 0:
-		return owner{Engine: o.Engine}, nil
+		return ownerRecord{Engine: o.Engine}, nil
 	}
 	// The key comes first, so that a repository with an owner is complete. Of two concurrent
 	// creators, only one succeeds in each step.
@@ -160,25 +149,22 @@ func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
 			err = r.store.Create(ctx, keyName, key)
 		}
 		if err != nil && !errors.Is(err, fs.ErrExist) {
-			return owner{}, err
+			return none, err
 		}
 	}
-	if err := r.store.Create(ctx, ownerName, encode(r.self)); err != nil && !errors.Is(err, fs.ErrExist) {
-		return owner{}, err
+	if err := WriteOwner(ctx, r.store, "", r.self, true); err != nil && !errors.Is(err, fs.ErrExist) {
+		return none, err
 	}
 	return r.readOwner(ctx)
 }
 
-func (r *Repository) readOwner(ctx context.Context) (owner, error) {
-	var o owner
-	record, err := readRecord(ctx, r.store, ownerName)
-	if err != nil {
-		return o, err
+// readOwner returns the owner record, which must exist.
+func (r *Repository) readOwner(ctx context.Context) (ownerRecord, error) {
+	o, err := ReadOwner[ownerRecord](ctx, r.store, "")
+	if err == nil && o.Cluster == "" {
+		err = ErrNoOwner
 	}
-	if json.Unmarshal(record, &o) != nil || o.Cluster == "" {
-		return o, fmt.Errorf("the repository's owner file %s is %w: it does not name a cluster", ownerName, ErrDamaged)
-	}
-	return o, nil
+	return o, err
 }
 
 // checkOwner fails unless the cluster may still write. Another cluster can take the repository over
@@ -193,10 +179,7 @@ func (r *Repository) checkOwner(ctx context.Context) error {
 // CheckOwned fails unless the owner record names this cluster.
 func (r *Repository) CheckOwned(ctx context.Context) error {
 	current, err := r.readOwner(ctx)
-	if err == nil && current.Cluster != r.self.Cluster {
-		err = notOwner(current)
-	}
-	return err
+	return cmp.Or(err, Claim{Cluster: r.self.Cluster}.Check(current.Owner))
 }
 
 // newKey returns a new age identity file, encrypted with the passphrase.
@@ -222,7 +205,7 @@ func newKey(passphrase string) ([]byte, error) {
 
 // unlock decrypts the repository's key.
 func (r *Repository) unlock(ctx context.Context, passphrase string) error {
-	key, err := readRecord(ctx, r.store, keyName)
+	key, err := readRecord(ctx, r.store, keyName, maxRecord)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && passphrase == "":
 		return nil
@@ -254,24 +237,4 @@ func (r *Repository) unlock(ctx context.Context, passphrase string) error {
 		return fmt.Errorf("key file %s is %w: it contains no private key in age format", keyName, ErrDamaged) // err may quote it
 	}
 	return nil
-}
-
-// readRecord returns the content of a small object.
-func readRecord(ctx context.Context, store Store, name string) ([]byte, error) {
-	body, err := store.Get(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	defer body.Close()
-	record, err := io.ReadAll(io.LimitReader(body, maxRecord+1))
-	if err == nil && len(record) > maxRecord {
-		err = fmt.Errorf("%s is %w: it is larger than %d bytes", name, ErrDamaged, maxRecord)
-	}
-	return record, err
-}
-
-// encode returns a record as indented JSON. The types of this package always encode.
-func encode(record any) []byte {
-	text, _ := json.MarshalIndent(record, "", "  ")
-	return append(text, '\n')
 }

@@ -51,8 +51,6 @@ var (
 	ErrNotFound = errors.New("not found")
 	// ErrWrongKey means that the passphrase does not fit the repository.
 	ErrWrongKey = errors.New("wrong passphrase")
-	// ErrNotOwner means that another cluster writes to the repository.
-	ErrNotOwner = errors.New("the repository belongs to another cluster")
 	// ErrDamaged means that an object is missing, truncated or altered. Network and permission
 	// errors never match it.
 	ErrDamaged = errors.New("damaged")

@@ -69,7 +69,7 @@ func (m *Manager) checkRepository(ctx context.Context, r dbhooks.Repository) err
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	o, err := m.ReadOwner(ctx, r)
-	if err = cmp.Or(err, o.check(r)); err != nil {
+	if err = cmp.Or(err, checkOwner(dbhooks.BackupJob{Repository: r}, o)); err != nil {
 		return err
 	}
 	if r.Path != "" {

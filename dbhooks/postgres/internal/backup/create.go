@@ -109,16 +109,13 @@ func (j *Job) useDataDirectory(path string) error {
 func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Database, error) {
 	var none pgbackrest.Database
 	o, err := j.manager.ReadOwner(ctx, j.Repository)
-	next, foreign := o, j.checkOwner(o)
-	switch {
-	case err != nil, j.TakeOver, foreign == nil:
-	case o.Cluster == j.Reclaim:
-		next = o.withoutSuccessors(in.System, in.Timeline, j.data)
-	default:
-		err = foreign
+	next, foreign := o, checkOwner(j.BackupJob, o)
+	claim := backupstore.Claim{Cluster: j.Repository.Cluster, TakeOver: j.TakeOver, Reclaim: j.Reclaim}
+	if err != nil || claim.Check(o.Owner) != nil {
+		return none, cmp.Or(err, foreign)
 	}
-	if err != nil {
-		return none, err
+	if claim.Reclaims(o.Owner) {
+		next = o.withoutSuccessors(in.System, in.Timeline, j.data)
 	}
 	stanza, err := j.Tool.Info(ctx)
 	if err != nil {

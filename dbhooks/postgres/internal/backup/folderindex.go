@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
-	"io/fs"
 	"maps"
 	"path"
 	"sync"
@@ -60,16 +58,9 @@ func (m *Manager) readFolderIndex(ctx context.Context, r dbhooks.Repository) (fo
 	const maxSize = 64 << 20
 	index := folderIndex{}
 	err := m.withStore(r, func(store backupstore.Store) error {
-		body, err := store.Get(ctx, m.folderIndexPath(r))
-		if err != nil {
-			return fsutil.Ignore(err, fs.ErrNotExist)
-		}
-		defer body.Close()
-		text, err := io.ReadAll(io.LimitReader(body, maxSize))
-		if json.Unmarshal(text, &index) != nil || index == nil {
-			index = folderIndex{}
-		}
-		return err
+		stored, err := backupstore.ReadJSON[folderIndex](ctx, store, m.folderIndexPath(r), maxSize)
+		maps.Copy(index, stored)
+		return fsutil.Ignore(err, backupstore.ErrDamaged)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read repository %s: %w", r.Repository, err)

@@ -1,19 +1,15 @@
 package backup
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"path"
 	"slices"
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
@@ -23,9 +19,7 @@ import (
 // Owner is the record in a repository that names the only cluster that may write to a stanza.
 // pgBackRest cannot tell a cluster from its copies, because they share the system identifier.
 type Owner struct {
-	Cluster string `json:"cluster"`
-	// Replaced is the previous owner, if Cluster was its standby and was promoted.
-	Replaced string `json:"replaced,omitempty"`
+	backupstore.Owner
 	// Timelines are those on which the cluster and its predecessors had a primary, oldest first.
 	Timelines []OwnedTimeline `json:"timelines,omitempty"`
 }
@@ -80,45 +74,18 @@ func (m *Manager) withStore(r dbhooks.Repository, f func(backupstore.Store) erro
 
 // ReadOwner returns the owner record, or the zero value if there is none.
 func (m *Manager) ReadOwner(ctx context.Context, r dbhooks.Repository) (o Owner, err error) {
-	const maxSize = 16 << 20
-	name := pgbackrest.OwnerPath(r.Name)
-	err = m.withStore(r, func(store backupstore.Store) error {
-		body, err := store.Get(ctx, name)
-		if err != nil {
-			return fsutil.Ignore(err, fs.ErrNotExist)
-		}
-		defer body.Close()
-		text, err := io.ReadAll(io.LimitReader(body, maxSize))
-		if err == nil && (json.Unmarshal(text, &o) != nil || o.Cluster == "") {
-			err = fmt.Errorf("%s is damaged; delete it, and the cluster will write a new one", name)
-		}
+	err = m.withStore(r, func(store backupstore.Store) (err error) {
+		o, err = backupstore.ReadOwner[Owner](ctx, store, m.OwnerFolder(r))
 		return err
 	})
+	if errors.Is(err, backupstore.ErrDamaged) {
+		err = fmt.Errorf("%w; delete it, and the cluster will write a new one", err)
+	}
 	if err != nil {
 		return Owner{}, fmt.Errorf("cannot read repository %s: %w", r.Repository, err)
 	}
 	return o, nil
 }
-
-// check fails if another cluster owns the stanza.
-func (o Owner) check(r dbhooks.Repository) error {
-	if o.Cluster == "" || o.Cluster == r.Cluster {
-		return nil
-	}
-	if o.Replaced == r.Cluster {
-		return notOwner{fmt.Errorf("%w: %w, and owns repository %s; stop this cluster's clients and set "+
-			"standby.demote", model.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)}
-	}
-	return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
-		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
-		"standby.demote; %s; otherwise give this cluster another repository name",
-		model.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
-}
-
-// notOwner makes an error match backupstore.ErrNotOwner without changing its text.
-type notOwner struct{ error }
-
-func (e notOwner) Unwrap() []error { return []error{e.error, backupstore.ErrNotOwner} }
 
 // withoutSuccessors returns o without the timelines that were recorded after the last one that
 // leads to the server in data, which is on the given timeline. Those are later owners'.
@@ -160,24 +127,21 @@ func (o Owner) withoutAbandoned(system string, timeline uint32, data string) Own
 
 // checkOwner fails if another cluster owns the job's repository. That of a second one says nothing
 // about which cluster may accept writes.
-func (j *Job) checkOwner(o Owner) error {
-	err := o.check(j.Repository)
-	if err != nil && j.Second {
-		return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; %s; otherwise give this cluster "+
-			"another location or name for its second repository",
-			model.ErrInvalid, j.Repository.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
+func checkOwner(job dbhooks.BackupJob, o Owner) error {
+	claim := backupstore.Claim{Cluster: job.Repository.Cluster, CanDemote: !job.Second}
+	if err := claim.Check(o.Owner); err != nil {
+		return fmt.Errorf("%w: %s: %w", model.ErrInvalid, job.Repository.Repository, err)
 	}
-	return err
+	return nil
 }
 
 // requireOwnership fails unless this cluster owns the stanza.
 func (j *Job) requireOwnership(ctx context.Context) error {
 	o, err := j.manager.ReadOwner(ctx, j.Repository)
 	if err == nil && o.Cluster == "" {
-		err = fmt.Errorf("backup repository %s has no record of the cluster that owns it; check "+
-			"that every node sees the same storage", j.Repository.Repository)
+		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrNoOwner)
 	}
-	return errors.Join(err, j.checkOwner(o))
+	return cmp.Or(err, checkOwner(j.BackupJob, o))
 }
 
 // with returns o with the given timeline.
@@ -197,7 +161,7 @@ func (o Owner) with(t OwnedTimeline) Owner {
 // claim replaces the record o with one that has this cluster as the owner, and the given timelines.
 // promoted reports that this cluster was a standby.
 func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, promoted bool, timelines []OwnedTimeline) error {
-	next := Owner{Cluster: r.Cluster, Timelines: timelines}
+	next := Owner{backupstore.Owner{Cluster: r.Cluster}, timelines}
 	if o.Cluster == r.Cluster {
 		next.Replaced = o.Replaced
 	} else if promoted {
@@ -206,16 +170,8 @@ func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, prom
 	if next.Cluster == o.Cluster && slices.Equal(next.Timelines, o.Timelines) {
 		return nil
 	}
-	text, err := json.MarshalIndent(next, "", "  ")
-	if err != nil {
-		return err
-	}
-	text = append(text, '\n')
-	err = m.withStore(r, func(store backupstore.Store) error {
-		if o.Cluster == "" { // of two clusters that start at once, only one succeeds
-			return store.Create(ctx, pgbackrest.OwnerPath(r.Name), text)
-		}
-		return store.Put(ctx, pgbackrest.OwnerPath(r.Name), bytes.NewReader(text), int64(len(text)))
+	err := m.withStore(r, func(store backupstore.Store) error {
+		return backupstore.WriteOwner(ctx, store, m.OwnerFolder(r), next, o.Cluster == "")
 	})
 	if err != nil {
 		return fmt.Errorf("cannot record this cluster as the owner of backup repository %s: %w", r.Repository, err)

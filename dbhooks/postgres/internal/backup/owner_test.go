@@ -9,6 +9,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/backupstore"
 )
 
 func TestStandbyForgetsTimelinesThatItAbandoned(t *testing.T) {
@@ -39,8 +40,9 @@ func TestStandbyForgetsTimelinesThatItAbandoned(t *testing.T) {
 }
 
 func TestLosingTheSecondRepositoryIsNoReasonToDemote(t *testing.T) {
-	j := &Job{BackupJob: dbhooks.BackupJob{Repository: dbhooks.Repository{Cluster: "west"}, Second: true}}
-	if err := j.checkOwner(Owner{Cluster: "east", Replaced: "west"}); err == nil || strings.Contains(err.Error(), "demote") {
+	job := dbhooks.BackupJob{Repository: dbhooks.Repository{Cluster: "west"}, Second: true}
+	owner := Owner{Owner: backupstore.Owner{Cluster: "east", Replaced: "west"}}
+	if err := checkOwner(job, owner); err == nil || strings.Contains(err.Error(), "demote") {
 		t.Errorf("got %v, want a refusal without advice to demote", err)
 	}
 }

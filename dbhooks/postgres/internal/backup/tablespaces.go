@@ -4,9 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"maps"
 	"math"
 	"os"
@@ -18,7 +17,6 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -84,20 +82,15 @@ func (j *Job) creationTimesPath() string {
 }
 
 func (j *Job) readCreationTimes(ctx context.Context) (times map[string]time.Time, err error) {
-	err = j.manager.withStore(j.Repository, func(store backupstore.Store) error {
-		body, err := store.Get(ctx, j.creationTimesPath())
-		if err != nil {
-			return fsutil.Ignore(err, fs.ErrNotExist)
-		}
-		defer body.Close()
-		text, err := io.ReadAll(io.LimitReader(body, 1<<20))
-		if err == nil && json.Unmarshal(text, &times) != nil {
-			times = nil // the next preparation replaces it
-			j.Notef("%s is damaged, so some times after CREATE TABLESPACE may be listed although they "+
-				"cannot be restored", j.creationTimesPath())
-		}
+	err = j.manager.withStore(j.Repository, func(store backupstore.Store) (err error) {
+		times, err = backupstore.ReadJSON[map[string]time.Time](ctx, store, j.creationTimesPath(), 1<<20)
 		return err
 	})
+	if errors.Is(err, backupstore.ErrDamaged) { // the next preparation replaces it
+		j.Notef("%s is damaged, so some times after CREATE TABLESPACE may be listed although they "+
+			"cannot be restored", j.creationTimesPath())
+		err = nil
+	}
 	return times, err
 }
 
