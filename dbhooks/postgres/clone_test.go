@@ -367,9 +367,7 @@ func TestLocaleEncodingAndChecksums(t *testing.T) {
 		"C.UTF-8 UTF8 on": nil,
 		"C LATIN1 off":    {"locale": "C", "encoding": "LATIN1", "data_checksums": "off"},
 	} {
-		n := newInstance(t, program, extra)
-		n.start()
-		n.answers(`select concat_ws(' ', datcollate, pg_encoding_to_char(encoding),
+		newInstance(t, program, extra).founds().answers(`select concat_ws(' ', datcollate, pg_encoding_to_char(encoding),
 			current_setting('data_checksums')) from pg_database`, want)
 	}
 	n := newInstance(t, program, map[string]string{"locale": "xx_XX.UTF-8"})

@@ -62,6 +62,7 @@ func TestParametersHaveAnOrder(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
+	n.must(model.OpInitialise, model.Args{})
 	tests := []struct {
 		parameters   map[string]string
 		primaryFirst bool

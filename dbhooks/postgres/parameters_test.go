@@ -50,6 +50,7 @@ func TestImpossibleParameters(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
+	n.must(model.OpInitialise, model.Args{})
 	for _, tt := range []struct{ name, value, want string }{
 		{"shared_preload_libraries", "pg_stat_statements, nope", `"nope"`},
 		{"session_preload_libraries", "nope", `"nope"`},

@@ -80,6 +80,7 @@ func TestAdoptionRequiresDataDir(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
+	n.must(model.OpInitialise, model.Args{})
 	n.cfg.Extra = map[string]string{postgres.PGData: filepath.Join(n.cfg.Dir, "data")}
 	n.cfg.Dir = filepath.Join(t.TempDir(), "missing")
 	n.replaceEngine()
