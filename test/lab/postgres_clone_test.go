@@ -26,7 +26,6 @@ find `+pgData+` -mindepth 1 -delete
 chgrp postgres `+pgData+`
 truncate -s 0 /var/log/postgresql/postgresql-15-main.log
 systemctl start ferryman`)
-	// The placeholder database's receiver also says "streaming", until the primary refuses it.
 	s.awaitSQL(t, host, "select status = 'streaming' and latest_end_lsn is not null from pg_stat_wal_receiver")
 	s.run(t, host, `set -ex
 cat `+pgData+`/../ferryman-clone.log

@@ -117,8 +117,8 @@ var folders = []struct {
 	}},
 	{pg + "repair", []string{
 		"model", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir",
-		pg + "fsutil", pg + "option", pg + "postmaster", pg + "replslot", pg + "report", pg + "serverconf",
-		pg + "session", pg + "subprocess", pg + "wal",
+		pg + "fsutil", pg + "option", pg + "postmaster", pg + "replslot", pg + "report", pg + "server",
+		pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal",
 	}},
 	{pg + "replication", []string{
 		"model", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
