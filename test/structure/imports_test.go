@@ -102,6 +102,9 @@ var folders = []struct {
 		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
 		pg + "subprocess", pg + "wal", "internal/wait", "internal/engines/handback",
 	}},
+	{pg + "private", []string{
+		"model", "dbhooks", pg + "conf", pg + "datadir", pg + "postmaster", pg + "session", pg + "subprocess",
+	}},
 	{pg + "access", []string{
 		"model", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "postmaster",
 		pg + "report", pg + "serverconf", pg + "session",
@@ -128,8 +131,8 @@ var folders = []struct {
 	{pg + "backup", []string{
 		"model", "dbhooks", "internal/backupstore", "internal/wait", pg + "archiving", pg + "binaries",
 		pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "monitor", pg + "pgbackrest",
-		pg + "postmaster", pg + "repair", pg + "report", pg + "server", pg + "serverconf", pg + "session",
-		pg + "subprocess", pg + "wal",
+		pg + "postmaster", pg + "private", pg + "repair", pg + "report", pg + "server", pg + "serverconf",
+		pg + "session", pg + "subprocess", pg + "wal",
 	}},
 	{pg + "standby", []string{
 		"model", "dbhooks", pg + "archiving", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
@@ -141,7 +144,6 @@ var folders = []struct {
 		pg + "fsutil", pg + "hba", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},
-	{pg + "private", []string{"model", "dbhooks", pg + "conf", pg + "postmaster", pg + "session", pg + "subprocess"}},
 	{pg + "reserve", []string{
 		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "postmaster",
 		pg + "private", pg + "replslot", pg + "report", pg + "session", pg + "wal",

@@ -194,7 +194,7 @@ func (c *RestoredCopy) replay(settings ...conf.Setting) (*scratchServer, error) 
 		return nil, err
 	}
 	c.watch(s.Pid)
-	if s.log.repository = c.Repository.Repository.String(); c.Repository.S3 != nil {
+	if s.repository = c.Repository.Repository.String(); c.Repository.S3 != nil {
 		go c.stopAtOutage(s)
 	}
 	return s, nil

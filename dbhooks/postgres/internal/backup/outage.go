@@ -26,7 +26,7 @@ const (
 func (j *Job) stopAtOutage(s *scratchServer) {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
-		<-s.exited
+		<-s.Exited
 		cancel()
 	}()
 	err := awaitOutage(ctx, func() int { return pendingFetch(s.Pid) }, func(ctx context.Context) error {
@@ -34,7 +34,7 @@ func (j *Job) stopAtOutage(s *scratchServer) {
 		return err
 	})
 	if err != nil {
-		s.log.abandoned.Store(new(fmt.Errorf("recovery has waited more than %s for WAL: %w; make the repository "+
+		s.abandoned.Store(new(fmt.Errorf("recovery has waited more than %s for WAL: %w; make the repository "+
 			"reachable, and try again", outageLimit, err)))
 		_ = s.Signal(syscall.SIGQUIT) // it may have exited
 	}

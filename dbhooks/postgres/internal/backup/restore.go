@@ -167,7 +167,7 @@ func (c *RestoredCopy) finishRecovery(
 	if err != nil {
 		return none, err
 	}
-	defer s.stop()
+	defer s.Close()
 	session, err := s.session(ctx)
 	if err != nil {
 		return none, err
@@ -184,7 +184,7 @@ func (c *RestoredCopy) finishRecovery(
 		err = c.detachSubscriptions(ctx, session)
 	}
 	if err == nil {
-		err = s.shutDown(ctx)
+		err = s.shutDownCleanly(ctx)
 	}
 	return point, err
 }
@@ -255,7 +255,7 @@ func (c *RestoredCopy) keptSettings(ctx context.Context) ([]conf.Setting, error)
 // admitAgent gives the agent's role its current password, which may be newer than the target.
 func (c *RestoredCopy) admitAgent(ctx context.Context, s *scratchServer, client *session.Client) error {
 	role := c.manager.dialer.User()
-	if s.role != role {
+	if s.Role != role {
 		if err := client.Query(ctx, "create role "+session.Identifier(role), nil); err != nil &&
 			!session.HasCode(err, session.DuplicateObject) {
 			return fmt.Errorf("cannot create role %s in the restored database: %w", role, err)

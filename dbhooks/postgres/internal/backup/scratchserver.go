@@ -5,105 +5,57 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
-	"ferryman/internal/host/child"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
-// scratchServer is a PostgreSQL server on a restored copy. It reads neither the host's nor the
-// backup's configuration, so it has no TCP port, no archive_command and no preloaded libraries.
+// scratchServer is a private server on a restored copy. It reads neither the host's nor the
+// backup's configuration, so it has no archive_command and no preloaded libraries.
 type scratchServer struct {
-	*postmaster.Process
-	manager *Manager
-	program string
-	private string // holds the socket and the configuration
-	log     scratchLog
-	exited  chan struct{}
-	role    string // the superuser that connect has found
+	*private.Server
+	manager    *Manager
+	program    string
+	repository string                // from which the server fetches WAL
+	abandoned  atomic.Pointer[error] // why the agent has stopped the server
 }
-
-const scratchPort = "5432"
 
 // scratchSettings keep the copy from acting on the outside world or competing with the database.
 var scratchSettings = []conf.Setting{
-	conf.Set("listen_addresses", ""), conf.Set("port", scratchPort), conf.Set("autovacuum", "off"),
 	conf.Set("max_logical_replication_workers", "0"), // subscriptions would consume the publisher's slots
 	conf.Set("max_replication_slots", "100"),         // also bounds the replication origins that replay can track
-	conf.Set("shared_buffers", "256MB"), conf.Set("huge_pages", "off"), conf.Set("dynamic_shared_memory_type", "mmap"),
-	conf.NoJIT, conf.Set("lc_messages", "C"), conf.Set("log_line_prefix", ""),
-	conf.Set("log_min_error_statement", "panic"),
+	conf.Set("shared_buffers", "256MB"), conf.Set("dynamic_shared_memory_type", "mmap"),
+	conf.Set("log_line_prefix", ""), conf.Set("log_min_error_statement", "panic"),
 	conf.Set("wal_log_hints", "on"), conf.Set("password_encryption", "scram-sha-256"),
 }
 
-// lowPriority undoes the agent's protection from the OOM killer, which its children inherit.
-const lowPriority = `{ echo 900 >/proc/self/oom_score_adj; } 2>/dev/null; exec "$@"`
-
-// startScratch starts a server on data. The caller must call stop.
+// startScratch starts a server on data. The caller must close it.
 func (m *Manager) startScratch(program, data string, settings []conf.Setting) (*scratchServer, error) {
-	private, err := os.MkdirTemp("", "ferryman-restore-") // short enough for a socket's path
-	if err != nil {
-		return nil, err
-	}
-	s := &scratchServer{manager: m, program: program, private: private, exited: make(chan struct{})}
-	config, rules := filepath.Join(private, conf.GeneratedName), filepath.Join(private, "pg_hba.conf")
-	var text []byte
-	for _, line := range slices.Concat(scratchSettings, settings, []conf.Setting{
-		conf.Set("unix_socket_directories", private), conf.Set("hba_file", rules), conf.Set("ident_file", os.DevNull),
-	}) {
-		text = fmt.Appendln(text, line)
-	}
-	cmd := child.Command(context.Background(), child.Options{OnParentDeath: syscall.SIGQUIT, Group: true, WaitDelay: time.Second},
-		subprocess.Shell, "-c", lowPriority, "sh", program, "-D", data, "-c", "config_file="+config)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = subprocess.Environment, "/", &s.log, &s.log
-	err = cmp.Or(os.WriteFile(config, text, 0o600), os.WriteFile(rules, []byte("local all all trust\n"), 0o600))
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(private))
-	}
-	s.Process = &postmaster.Process{Process: cmd.Process, Data: data}
-	go func() {
-		defer close(s.exited)
-		_ = cmd.Wait() // the log and pg_control say how it ended
-	}()
-	return s, nil
+	s, err := private.StartOnCopy(program, data, slices.Concat(scratchSettings, settings))
+	return &scratchServer{Server: s, manager: m, program: program}, err
 }
 
-// stop ends the server immediately, unless it has exited.
-func (s *scratchServer) stop() {
-	_ = s.Signal(syscall.SIGQUIT) // PostgreSQL kills its children after five seconds
-	<-s.exited
-	_ = os.RemoveAll(s.private)
-}
-
-// shutDown ends the server with a checkpoint.
-func (s *scratchServer) shutDown(ctx context.Context) error {
-	_ = s.Signal(syscall.SIGINT) // an earlier exit shows in pg_control
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-s.exited:
+// shutDownCleanly fails unless the server has written its shutdown checkpoint.
+func (s *scratchServer) shutDownCleanly(ctx context.Context) error {
+	if err := s.ShutDown(ctx); err != nil {
+		return err
 	}
 	if c, err := control.Read(s.Data); err != nil || !c.IsClean() {
-		return cmp.Or(err, s.log.failure())
+		return cmp.Or(err, s.failure())
 	}
 	return nil
 }
@@ -122,11 +74,11 @@ func (s *scratchServer) await(ctx context.Context, done func() (bool, error)) er
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-s.exited:
-			return s.log.failure()
+		case <-s.Exited:
+			return s.failure()
 		default:
 		}
-		if wait.ForChange(ctx, s.exited, patience); err != nil && s.Alive() {
+		if wait.ForChange(ctx, s.Exited, patience); err != nil && s.Alive() {
 			return err
 		}
 	}
@@ -150,10 +102,10 @@ func (s *scratchServer) session(ctx context.Context) (c *session.Client, err err
 // connect logs in as the agent's role. A backup of another cluster may have only the usual
 // superuser.
 func (s *scratchServer) connect(ctx context.Context, database string) (c *session.Client, err error) {
-	socket := filepath.Join(s.private, ".s.PGSQL."+scratchPort)
+	socket := filepath.Join(s.Dir, ".s.PGSQL."+private.Port)
 	for _, role := range []string{s.manager.dialer.User(), session.BootstrapRole} {
 		if c, err = s.manager.dialer.Connect(ctx, session.Endpoint{Addr: socket, Database: database}, role, ""); err == nil {
-			if s.role, err = role, c.Query(ctx, session.DisableTimeouts, nil); err == nil {
+			if s.Role, err = role, c.Query(ctx, session.DisableTimeouts, nil); err == nil {
 				return c, nil
 			}
 			c.Close()
@@ -168,13 +120,6 @@ func (s *scratchServer) connect(ctx context.Context, database string) (c *sessio
 // tool returns the path of a program of the server's release.
 func (s *scratchServer) tool(name string) string { return subprocess.SiblingOf(s.program, name) }
 
-// scratchLog keeps the end of a scratch server's output.
-type scratchLog struct {
-	subprocess.Transcript
-	repository string                // from which the server fetches WAL
-	abandoned  atomic.Pointer[error] // why the agent has ended the server
-}
-
 var (
 	fatalLine   = regexp.MustCompile(`(?m)^(FATAL|PANIC): +(.*)$`)
 	fetchError  = regexp.MustCompile(`(?s)ERROR: \[\d+\]: .*`)
@@ -183,11 +128,11 @@ var (
 )
 
 // failure returns why the server has exited.
-func (l *scratchLog) failure() error {
-	if err := l.abandoned.Load(); err != nil {
+func (s *scratchServer) failure() error {
+	if err := s.abandoned.Load(); err != nil {
 		return *err
 	}
-	text := l.String()
+	text := s.Output.String()
 	at := fatalLine.FindStringSubmatchIndex(text)
 	if at == nil && (strings.Contains(text, "terminated by signal 9") || text == "") {
 		return errors.New("the restored server was killed, probably because the host is short of memory")
@@ -203,7 +148,7 @@ func (l *scratchLog) failure() error {
 		if damageSigns.MatchString(fetch) {
 			return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, cause)
 		}
-		cause += "; check repository " + l.repository + ", and try again"
+		cause += "; check repository " + s.repository + ", and try again"
 	} else if strings.Contains(cause, "stop point is before consistent recovery point") {
 		return fmt.Errorf("%w: the backup contains a commit that is later than the target; choose a target "+
 			"after the backup's end, or an earlier backup", model.ErrInvalid)

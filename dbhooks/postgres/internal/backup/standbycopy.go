@@ -206,17 +206,17 @@ func (j *Job) recoverCopy(ctx context.Context, program string, major int, data s
 	if err != nil {
 		return err
 	}
-	defer s.stop()
+	defer s.Close()
 	j.watch(s.Pid)
 	select {
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-s.exited:
+	case <-s.Exited:
 	}
 	if c, err := control.Read(data); err != nil || c.State != control.ShutDownInRecovery ||
-		!strings.Contains(s.log.String(), "shutdown at recovery target") {
+		!strings.Contains(s.Output.String(), "shutdown at recovery target") {
 		// The error must not match ErrDamagedBackup: no backup in the repository is concerned.
-		return fmt.Errorf("cannot recover the copy of the database: %v", cmp.Or(err, s.log.failure()))
+		return fmt.Errorf("cannot recover the copy of the database: %v", cmp.Or(err, s.failure()))
 	}
 	return fsutil.Ignore(os.Rename(saved, auto), fs.ErrNotExist)
 }

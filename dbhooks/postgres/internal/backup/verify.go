@@ -62,7 +62,7 @@ func (j *Job) verify(ctx context.Context) (point model.RestorePoint, err error) 
 	if err != nil {
 		return point, err
 	}
-	defer s.stop()
+	defer s.Close()
 	defer session.Close()
 	if point, err = c.reached(ctx, session); err != nil {
 		return point, err
@@ -100,8 +100,8 @@ func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *sess
 		if client, failure = c.awaitPause(ctx, s); failure == nil {
 			return s, client, nil
 		}
-		if s.stop(); errors.Is(failure, dbhooks.ErrDamagedBackup) {
-			c.recordDamagedWAL(ctx, s.log.String())
+		if s.Close(); errors.Is(failure, dbhooks.ErrDamagedBackup) {
+			c.recordDamagedWAL(ctx, s.Output.String())
 		}
 	}
 }
@@ -157,7 +157,7 @@ func (c *RestoredCopy) checkData(ctx context.Context, s *scratchServer, client *
 		c.begin("is reading all tables of backup "+c.Base.Label, 0)
 		return c.runCheck(ctx, s, s.tool("pg_dumpall"), "--file="+os.DevNull, "--no-sync")
 	}
-	if err := s.shutDown(ctx); err != nil {
+	if err := s.shutDownCleanly(ctx); err != nil {
 		return err
 	}
 	c.begin("is verifying the page checksums of backup "+c.Base.Label, c.Base.Info.Size)
@@ -188,8 +188,8 @@ func (c *RestoredCopy) runCheck(ctx context.Context, s *scratchServer, program s
 	cmd := child.Tool(ctx, 0, program, args...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = subprocess.Environment, "/", &output, &output
 	if s != nil {
-		cmd.Env = slices.Concat(subprocess.Environment, []string{"PGHOST=" + s.private, "PGPORT=" + scratchPort,
-			"PGUSER=" + s.role, sessionOptions(c.Plan.Database.Major())})
+		cmd.Env = slices.Concat(subprocess.Environment, s.Environment(s.Role),
+			[]string{sessionOptions(c.Plan.Database.Major())}) // the later PGOPTIONS wins
 	}
 	if err := cmd.Start(); err != nil {
 		return err

@@ -42,7 +42,7 @@ func (j *job) activate(ctx context.Context) error {
 	}
 	j.programs.SetServer(j.record.To.Program)
 	if j.Args.Major.Primary && control.RanAsPrimary(j.path) {
-		if err := withServer(ctx, j.record.To, j.path, j.record.Role, func(s *private.Server) error {
+		if err := private.With(ctx, j.record.To, j.path, j.record.Role, func(s *private.Server) error {
 			return j.precedeClients(ctx, s)
 		}); err != nil {
 			return err

@@ -83,24 +83,7 @@ func (t *trial) withEmptyServer(
 	if err := t.initdb(ctx, side, in); err != nil {
 		return err
 	}
-	return withServer(ctx, side, in.Data(), t.Role, use, conf.Set("fsync", "off"), conf.Set("archive_mode", "off"))
-}
-
-// withServer calls use with a private server on data.
-func withServer(
-	ctx context.Context, side datadir.UpgradeSide, data, role string, use func(*private.Server) error,
-	options ...conf.Setting,
-) error {
-	config, err := private.NewConfig(side.Major, side.Settings)
-	if err != nil {
-		return err
-	}
-	defer config.Close()
-	server, err := config.Start(ctx, side.Program, data, role, options...)
-	if err != nil {
-		return err
-	}
-	return errors.Join(use(server), server.Stop())
+	return private.With(ctx, side, in.Data(), t.Role, use, conf.Set("fsync", "off"), conf.Set("archive_mode", "off"))
 }
 
 // checkServer starts the new version with the libraries that it is to preload, and has it load

@@ -21,36 +21,52 @@ var Needed = append([]string{
 	"track_commit_timestamp", "max_replication_slots", "archive_mode", "lc_monetary",
 }, conf.Limits...)
 
-// Config is a temporary directory with the configuration, socket and log of a private server.
+// Config is a directory with the configuration and socket of a private server.
 type Config struct {
 	Dir     string
 	sockets string
 	major   int
 }
 
-// NewConfig writes the configuration for a server of the given major version.
+// NewConfig writes the configuration for a server of the given major version to a new temporary
+// directory.
 func NewConfig(major int, settings map[string]string) (*Config, error) {
-	dir, err := os.MkdirTemp("", "ferryman-private-")
+	return newConfig(major, sorted(settings))
+}
+
+func newConfig(major int, settings []conf.Setting) (*Config, error) {
+	dir, err := os.MkdirTemp("", "ferryman-private-") // short enough for a socket's path
 	if err != nil {
 		return nil, err
 	}
-	c, err := WriteConfig(dir, major, settings)
-	if err != nil {
-		_ = os.RemoveAll(dir)
+	c := &Config{dir, dir, major}
+	if err = c.write(settings); err != nil {
+		c.Close()
 	}
 	return c, err
 }
 
 // WriteConfig is like NewConfig, but uses an existing directory.
 func WriteConfig(dir string, major int, settings map[string]string) (*Config, error) {
-	var text []byte
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		text = fmt.Appendln(text, conf.Set(name, settings[name]))
-	}
 	c := &Config{dir, dir, major}
-	return c, errors.Join(os.WriteFile(filepath.Join(dir, "postgresql.conf"), text, 0o600),
+	return c, c.write(sorted(settings))
+}
+
+func sorted(settings map[string]string) (all []conf.Setting) {
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		all = append(all, conf.Set(name, settings[name]))
+	}
+	return all
+}
+
+func (c *Config) write(settings []conf.Setting) error {
+	var text []byte
+	for _, s := range settings {
+		text = fmt.Appendln(text, s)
+	}
+	return errors.Join(os.WriteFile(filepath.Join(c.Dir, "postgresql.conf"), text, 0o600),
 		os.WriteFile(c.RulesFile(), []byte("local all all trust\n"), 0o600),
-		os.WriteFile(filepath.Join(dir, "pg_ident.conf"), nil, 0o600))
+		os.WriteFile(filepath.Join(c.Dir, "pg_ident.conf"), nil, 0o600))
 }
 
 // Close removes the directory.
@@ -63,21 +79,27 @@ func (c *Config) ShareSocket(other *Config) { c.sockets = other.Dir }
 // RulesFile returns the path of the server's pg_hba.conf.
 func (c *Config) RulesFile() string { return filepath.Join(c.Dir, "pg_hba.conf") }
 
-// Arguments returns the server's options. They override postgresql.auto.conf, which every server
-// reads. No value has a space, so that they pass through pg_upgrade and pg_ctl.
-func (c *Config) Arguments() []string {
-	all := []conf.Setting{
+// isolation returns the options of every private server. They override postgresql.auto.conf.
+func (c *Config) isolation() []conf.Setting {
+	return []conf.Setting{
 		conf.Set("config_file", filepath.Join(c.Dir, "postgresql.conf")), conf.Set("hba_file", c.RulesFile()),
 		conf.Set("ident_file", filepath.Join(c.Dir, "pg_ident.conf")), conf.Set("unix_socket_directories", c.sockets),
 		conf.Set("port", Port), conf.Set("listen_addresses", ""), conf.Set("ssl", "off"),
 		conf.Set("logging_collector", "off"), conf.Set("log_destination", "stderr"), conf.Set("lc_messages", "C"),
-		conf.Set("log_statement", "none"), conf.Set("shared_buffers", "128MB"), conf.Set("huge_pages", "off"),
-		conf.Set("max_worker_processes", "0"), conf.Set("autovacuum", "off"), conf.Set(conf.StandbyNames, ""),
-		conf.Set("max_slot_wal_keep_size", "-1"), conf.Set("default_transaction_read_only", "off"),
+		conf.Set("log_statement", "none"), conf.Set("huge_pages", "off"), conf.Set("autovacuum", "off"),
 		conf.NoJIT,
+	}
+}
+
+// Arguments returns the options of a server on the cluster's own data, which runs no background
+// workers and archives nothing. No value has a space, so that they pass through pg_upgrade.
+func (c *Config) Arguments() []string {
+	all := append(c.isolation(),
+		conf.Set("shared_buffers", "128MB"), conf.Set("max_worker_processes", "0"), conf.Set(conf.StandbyNames, ""),
+		conf.Set("max_slot_wal_keep_size", "-1"), conf.Set("default_transaction_read_only", "off"),
 		// With archive_mode on and no command, WAL is kept for the real server to archive.
 		conf.Set("archive_command", ""), conf.Set(conf.RestoreSetting, ""), conf.Set("primary_conninfo", ""),
-	}
+	)
 	if c.major >= 15 {
 		all = append(all, conf.Set("archive_library", ""))
 	}

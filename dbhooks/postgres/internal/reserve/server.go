@@ -120,14 +120,5 @@ func (m *Manager) setStatus(status *model.ReserveStatus) {
 func withPrivateServer(
 	ctx context.Context, side datadir.UpgradeSide, data, role string, use func(opener) error, options ...conf.Setting,
 ) error {
-	config, err := private.NewConfig(side.Major, side.Settings)
-	if err != nil {
-		return err
-	}
-	defer config.Close()
-	server, err := config.Start(ctx, side.Program, data, role, options...)
-	if err != nil {
-		return err
-	}
-	return errors.Join(use(withDefault(server.Connect)), server.Stop())
+	return private.With(ctx, side, data, role, func(s *private.Server) error { return use(withDefault(s.Connect)) }, options...)
 }
