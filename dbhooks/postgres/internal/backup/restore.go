@@ -495,21 +495,15 @@ func (c *RestoredCopy) restoreInto(ctx context.Context) (point model.RestorePoin
 func (c *RestoredCopy) writeSideConfig(ctx context.Context) error {
 	data := c.dirs.Data()
 	values, _, err := binaries.RecordedSettings(ctx, c.program, data)
-	lines := func(settings []conf.Setting) (text []byte) {
-		for _, s := range settings {
-			text = fmt.Appendln(text, s)
-		}
-		return text
-	}
 	for _, name := range datadir.InitdbFiles {
 		path := filepath.Join(data, name)
 		err = errors.Join(err, fsutil.Ignore(os.Rename(path, path+".original"), fs.ErrNotExist))
 	}
 	return errors.Join(err,
-		fsutil.EnsureFile(filepath.Join(data, "postgresql.conf"), lines(append(limitSettings(values),
+		fsutil.EnsureFile(filepath.Join(data, "postgresql.conf"), conf.Append(conf.Append(nil, limitSettings(values)...),
 			conf.Set("listen_addresses", ""), conf.Set("unix_socket_directories", data),
-			conf.Set("unix_socket_permissions", "0700"), conf.Set("max_replication_slots", "100")))),
+			conf.Set("unix_socket_permissions", "0700"), conf.Set("max_replication_slots", "100"))),
 		fsutil.EnsureFile(filepath.Join(data, "pg_hba.conf"), []byte("local all all trust\n")),
 		fsutil.EnsureFile(filepath.Join(data, "pg_ident.conf"), nil),
-		fsutil.EnsureFile(filepath.Join(data, conf.AutoName), lines(sideCopySettings)))
+		fsutil.EnsureFile(filepath.Join(data, conf.AutoName), conf.Append(nil, sideCopySettings...)))
 }

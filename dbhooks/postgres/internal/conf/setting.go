@@ -35,6 +35,14 @@ func (s Setting) String() string {
 	return s.Name + " = '" + settingEscapes.Replace(s.Value) + "'"
 }
 
+// Append adds a line for each setting to the text of a configuration file.
+func Append(text []byte, settings ...Setting) []byte {
+	for _, s := range settings {
+		text = append(text, s.String()+"\n"...)
+	}
+	return text
+}
+
 // ConnString formats settings as a libpq connection string.
 func ConnString(settings ...Setting) string {
 	var all []string

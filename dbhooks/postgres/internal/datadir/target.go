@@ -37,12 +37,8 @@ func (d *Dir) configuredTargets(data string) (targets []conf.Setting, err error)
 // disk, keeps the previous list and must not hold up a start or a promotion.
 func (d *Dir) RecordLeftoverTargets(data string) {
 	targets, err := d.configuredTargets(data)
-	var text []byte
-	for _, s := range targets {
-		text = fmt.Appendln(text, s)
-	}
 	if err == nil && makeInterlockDir(data) == nil {
-		_ = fsutil.EnsureFile(filepath.Join(data, LeftoversName), text)
+		_ = fsutil.EnsureFile(filepath.Join(data, LeftoversName), conf.Append(nil, targets...))
 	}
 }
 

@@ -2,7 +2,6 @@ package private
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -60,11 +59,7 @@ func sorted(settings map[string]string) (all []conf.Setting) {
 }
 
 func (c *Config) write(settings []conf.Setting) error {
-	var text []byte
-	for _, s := range settings {
-		text = fmt.Appendln(text, s)
-	}
-	return errors.Join(os.WriteFile(filepath.Join(c.Dir, "postgresql.conf"), text, 0o600),
+	return errors.Join(os.WriteFile(filepath.Join(c.Dir, "postgresql.conf"), conf.Append(nil, settings...), 0o600),
 		os.WriteFile(c.RulesFile(), []byte("local all all trust\n"), 0o600),
 		os.WriteFile(filepath.Join(c.Dir, "pg_ident.conf"), nil, 0o600))
 }

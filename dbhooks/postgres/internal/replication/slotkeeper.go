@@ -139,10 +139,7 @@ func mirrorSlots(ctx context.Context, c *session.Client, here []replslot.Slot, w
 }
 
 func (k *SlotKeeper) setSlotSettings(ctx context.Context, c *session.Client, settings ...[]conf.Setting) error {
-	var text []byte
-	for _, s := range slices.Concat(settings...) {
-		text = fmt.Appendln(text, s)
-	}
+	text := conf.Append(nil, slices.Concat(settings...)...)
 	path := filepath.Join(k.cfg.Dir, conf.SlotSettingsName)
 	if now, _ := os.ReadFile(path); string(now) == string(text) {
 		return nil

@@ -159,11 +159,7 @@ func (s standalone) planHostConfig(fixed []conf.Setting) error {
 }
 
 func block(head string, settings []conf.Setting) []byte {
-	text := []byte(head)
-	for _, s := range settings {
-		text = fmt.Appendln(text, s)
-	}
-	return append(text, endOfBlock...)
+	return append(conf.Append([]byte(head), settings...), endOfBlock...)
 }
 
 // defaults returns the presets. separate is set if postgresql.conf is outside the data directory;
@@ -307,9 +303,7 @@ func (s standalone) switchRunningServer(ctx context.Context, config string) erro
 		for _, name := range conf.RecoveryTargets { // their removal would be an error at each reload
 			all = append(all, conf.Set(name, s.running[name]))
 		}
-		for _, setting := range all {
-			text = fmt.Appendln(text, setting)
-		}
+		text = conf.Append(text, all...)
 		if err := fsutil.EnsureFile(filepath.Join(s.cfg.Dir, conf.GeneratedName), text); err != nil {
 			return err
 		}
