@@ -236,6 +236,9 @@ type ServiceStatus struct {
 	// running process was started.
 	Selected Target `json:"selected,omitzero"`
 	Launched Target `json:"launched,omitzero"`
+	// StreamedFrom is the address from which the agent last saw the running process replicate. It
+	// is empty if it has not seen that since the process started, and nil from older agents.
+	StreamedFrom *string `json:"streamedFrom,omitempty"`
 	// Spare reports that the Topology does not want the service to run, so that it does not count
 	// toward the node's health.
 	Spare bool `json:"spare,omitempty"`

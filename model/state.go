@@ -84,10 +84,13 @@ type State struct {
 	// Quarantined are the digests of releases that failed.
 	Quarantined map[string]Quarantine `json:"quarantined,omitempty"`
 	HostRequest *HostRequest          `json:"hostRequest,omitempty"`
-	// Paused and Frozen are set by `ferryman rollout pause` and `ferryman freeze`.
+	// Paused is set by `ferryman rollout pause`, and holds only rollouts. For `ferryman pause`, see
+	// Unmanaged.
 	Paused *Hold `json:"paused,omitempty"`
+	// Frozen is set by `ferryman freeze`.
 	Frozen *Hold `json:"frozen,omitempty"`
-	// Unmanaged is set by `ferryman pause`: agents and guards leave the databases alone.
+	// Unmanaged is set by `ferryman pause` and cleared by `ferryman resume`: agents and guards leave
+	// the databases alone.
 	Unmanaged *Hold `json:"unmanaged,omitempty"`
 	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
 	Superseded []NodeID `json:"superseded,omitempty"`

@@ -173,7 +173,7 @@ func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
 		"durability is preferred":          {both(failed(model.DurabilityPreferred)), true},
 		"an operator does not wait for n3": {forced.silent("n3", time.Minute).says("n2", "h", 70), true},
 		"a replica has lost its disk":      {empty(failed(model.DurabilityRequired), "n3").says("n2", "h", 70).says("n3", "", 0, "it has no data"), true},
-		"a replica has restarted":          {both(failed(model.DurabilityRequired).did(model.OpStart, "n3", nil)), true},
+		"a replica has restarted":          {both(failed(model.DurabilityRequired).restartedByItself("n3")), true},
 		"a recorded position is lost":      {both(regressed), true},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
@@ -198,28 +198,76 @@ func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
 // The hosts were stopped one by one, and n2, which was the first, is also the first to return.
 func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 	t.Parallel()
-	restarted := func(began time.Duration) *sit {
-		x := safe(3).neverReported("n1").stopped("n3").did(model.OpStart, "n2", func(st *step) { st.Since = t0 })
-		x.v.Written, x.s.Failover.Began = model.Written{}, t0.Add(-began)
+	// answered is a failover that began when this leader was elected, d ago. Only n2 has answered.
+	answered := func(x *sit, d time.Duration) *sit {
+		x.neverReported("n1").stopped("n3")
+		x.v.Written, x.v.Since, x.s.Failover.Began = model.Written{}, t0.Add(-d), t0.Add(-d)
 		return x.says("n2", "h", 70)
 	}
-	forced, watched, running := restarted(0), restarted(0), safe(3).neverReported("n1").stopped("n3").says("n2", "h", 70)
+	booted := func(d time.Duration) *sit { return answered(safe(3).restartedByItself("n2"), d) }
+	beganAt := func(x *sit, at time.Time) *sit { x.s.Failover.Began = at; return x }
+	source := func(x *sit, address *string) *sit {
+		return x.service("n2", func(s *model.ServiceStatus) { s.StreamedFrom = address })
+	}
+	older := func(uptime time.Duration, from string) *sit {
+		x := calm(3).did(model.OpFollow, "n2", func(st *step) { st.Args.From = from })
+		x.s.Failover, x.s.Primary = safe(3).s.Failover, safe(3).s.Primary
+		return source(answered(fencedNow(x).processStarted("n2", uptime), 0), nil)
+	}
+	forced, watched := booted(0), booted(0)
 	forced.s.Failover.By = "anna"
 	watched.v.Written = model.Written{Epoch: 3, History: "h", Position: 70, At: t0}
 	for name, tt := range map[string]struct {
 		x     *sit
 		waits bool
 	}{
-		"the others may still return":         {restarted(29 * time.Second), true},
-		"only the old primary is outstanding": {restarted(0).says("n3", "h", 70), true},
-		"they have had their time":            {restarted(30 * time.Second), false},
-		"an operator has asked":               {forced, false},
-		"the leader has seen the last writes": {watched, false},
-		"a replica has kept running":          {running, false},
+		"the others may still return":              {booted(29 * time.Second), true},
+		"only the old primary is outstanding":      {booted(0).says("n3", "h", 70), true},
+		"they have had their time":                 {booted(30 * time.Second), false},
+		"an operator has asked":                    {forced, false},
+		"the leader has seen the last writes":      {watched, false},
+		"a replica has kept running":               {answered(safe(3), 0), false},
+		"an earlier leader started the replica":    {booted(0).did(model.OpStart, "n2", ago(time.Minute)), true},
+		"the replica booted long before the rest":  {booted(0).processStarted("n2", 30*time.Minute), true},
+		"it has streamed only from a replica":      {source(booted(0), ptr("n3:5000")), true},
+		"an earlier leader's clock was behind":     {beganAt(booted(0), t0.Add(-time.Hour)), true},
+		"an earlier leader's clock was ahead":      {beganAt(booted(30*time.Second), t0.Add(time.Hour)), false},
+		"an older agent proves nothing":            {source(booted(0), nil), true},
+		"an older agent's replica has restarted":   {older(time.Minute, "n1:5000"), true},
+		"an older agent's replica kept running":    {older(2*time.Hour, "n1:5000"), false},
+		"an older agent's replica had another one": {older(2*time.Hour, "n3:5000"), true},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
 		if promotes := len(d.Moves) > 0 && d.Moves[0].Kind == model.MovePrimary; promotes == tt.waits {
 			t.Errorf("%s: got moves %+v and waits %s, want waiting = %t", name, d.Moves, waits(d), tt.waits)
 		}
 	}
+}
+
+// A restart that has no step voids what earlier steps found, as one by Ferryman does.
+func TestRestartWithoutStep(t *testing.T) {
+	t.Parallel()
+	at := func(x *sit, name string, position uint64) *sit {
+		return x.instance(name, func(in *instance) {
+			in.Role, in.Writable, in.Streaming, in.Position = model.RoleReplica, false, false, position
+		})
+	}
+	surveyed := func() *sit { return at(safe(3).says("n2", "h", 75).says("n3", "h", 70), "n2", 60) }
+	verified := func() *sit {
+		x := calm(3).did(model.OpVerify, "n1", func(st *step) { st.Args.History, st.Args.Position = "h", 70 })
+		return at(at(at(x, "n1", 60), "n2", 70), "n3", 60)
+	}
+	chosen := func() *sit {
+		x := at(calm(3).says("n1", "h", 70), "n1", 70).silent("n2", time.Second)
+		x.s.Primary.History, x.s.Primary.Since = "", t0
+		return x
+	}
+	try(t, []row{
+		{"an answer is newer than a report", surveyed().processStarted("n2", 2*time.Hour), "primary n2 epoch 4", ""},
+		{"unless the replica has restarted", surveyed().restartedByItself("n2"), "preflight n2 alone", ""},
+		{"a verified position is newer than a report", verified().processStarted("n1", 2*time.Hour), "promote n1 epoch 3", ""},
+		{"unless the primary has restarted", verified().restartedByItself("n1"), "begin-switchover n2", ""},
+		{"a chosen primary is not compared again", chosen().processStarted("n1", 2*time.Hour), "promote n1 epoch 3", ""},
+		{"unless it has restarted", chosen().restartedByItself("n1"), "", "comparing"},
+	})
 }

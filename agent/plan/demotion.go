@@ -26,7 +26,7 @@ func isDemoting(c *facts.Cluster) bool {
 	primary, svc := c.State.Primary, c.PrimaryService()
 	fences := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
 	in, last := svc.Instance, fences.Last()
-	begun := last != nil && last.Rule == model.RuleStandby &&
+	begun := last != nil && last.Rule == model.RuleStandby && !c.Steps.RestartedSince(last) &&
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
 		(begun || in.Running && in.Writable && !c.AnyUpdating(model.PartDatabase) &&

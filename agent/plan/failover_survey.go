@@ -59,7 +59,7 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 		return true
 	}
 	answer, in := last.Outcome.Result, c.ServiceOn(n).Instance
-	restarted := c.Steps.StartID(n.ID(), f.Slot) > last.ID && !facts.IsLoading(in)
+	restarted := c.Steps.RestartedSince(last) && !facts.IsLoading(in)
 	stale := restarted || c.Now.Sub(last.Outcome.Ended) >= answerLifetime
 	return stale && (len(answer.Blockers) > 0 || answer.Place() != in.Place())
 }
@@ -100,12 +100,13 @@ const restartPatience = 30 * time.Second
 // more than the replication lag. Without Ferryman, nothing would be lost.
 func (f failover) lateAfterRestart() *upgrade.Node {
 	c := f.c
-	keptRunning := func(n upgrade.Node) bool {
-		start := c.Steps.Starts(n.ID(), f.Slot).Last()
-		return n.ID() != f.From && c.ServiceOn(n).Instance.Running && (start == nil || start.Since.Before(c.View.Since))
+	keptRunning := func(n upgrade.Node) bool { return f.election.KeptRunning(n.ID()) }
+	waited := c.Elapsed(f.Began)
+	if waited < 0 { // an earlier leader's clock was ahead
+		waited = c.Elapsed(time.Time{})
 	}
 	if c.State.Required() > 0 || f.By != "" || f.verdict.Node == f.From || c.View.Written.Epoch == c.State.Primary.Epoch ||
-		c.Now.Sub(f.Began) >= restartPatience || slices.ContainsFunc(c.Nodes, keptRunning) {
+		waited >= restartPatience || slices.ContainsFunc(c.Nodes, keptRunning) {
 		return nil
 	}
 	return firstNode(c.Nodes, func(n upgrade.Node) bool {

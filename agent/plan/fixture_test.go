@@ -63,7 +63,7 @@ func (x *sit) add(name string) *sit {
 	v1 := model.Target{Version: "1"}
 	x.v.Nodes[n] = model.NodeView{Known: true, Reachable: true, CaughtUp: true, Contact: t0, HealthySince: t0.Add(-time.Hour),
 		Status: model.NodeStatus{ID: n, Name: name, BootID: "b1", Services: []model.ServiceStatus{{Service: svc, Traits: traits, Selected: v1, Launched: v1,
-			Unit: model.UnitState{Active: true, StartID: "i1"},
+			Unit: model.UnitState{Active: true, StartID: "i1"}, StreamedFrom: ptr("n1:5000"),
 			Instance: model.Instance{Running: true, Initialised: true, Role: model.RoleReplica, Version: "1", Epoch: 3, History: "h", Position: 70,
 				Following: "n1:5000", Streaming: true, Healthy: true}}}}}
 	x.v.Raft[n] = model.Nonvoter
@@ -101,6 +101,28 @@ func (x *sit) stopped(name string) *sit {
 	return x.service(name, func(s *model.ServiceStatus) {
 		s.Unit.Active, s.Instance = false, model.Instance{Reason: "the process ended"}
 	}).view(name, func(v *model.NodeView) { v.HealthySince = time.Time{} })
+}
+
+func ptr[T any](v T) *T { return &v }
+
+// skew is how far the clocks of the hosts in processStarted are from the leader's.
+const skew = -7 * time.Hour
+
+// processStarted makes a node report its steps so far as finished an hour ago, and its database as
+// started d ago, by its own clock.
+func (x *sit) processStarted(name string, d time.Duration) *sit {
+	return x.view(name, func(v *model.NodeView) {
+		for _, st := range x.s.Ledger {
+			if string(st.Node) == name && !st.Open() {
+				v.Status.Outcomes = append(v.Status.Outcomes, model.Outcome{Step: st.ID, Ended: t0.Add(skew - time.Hour)})
+			}
+		}
+	}).service(name, func(s *model.ServiceStatus) { s.Unit.Since = t0.Add(skew - d) })
+}
+
+// restartedByItself restarts a node's database without a step, as a boot or Restart= does.
+func (x *sit) restartedByItself(name string) *sit {
+	return x.processStarted(name, time.Second).service(name, func(s *model.ServiceStatus) { s.StreamedFrom = ptr("") })
 }
 
 // silent makes a node unreachable for the last d.

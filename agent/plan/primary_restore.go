@@ -140,8 +140,11 @@ const reportAge = 2 * time.Second
 // hasOutdatedRival reports whether a replica other than to has yet to report that it lost the
 // primary, which has only just restarted. It may have more data than its status shows.
 func hasOutdatedRival(c *facts.Cluster, to upgrade.Node) bool {
-	start := c.Steps.Starts(c.State.Primary.Node, c.State.Primary.Slot).Last()
-	return start != nil && c.Now.Sub(start.Since) < reportAge && slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+	restarted := c.View.Nodes[c.State.Primary.Node].DownSince // not every start has a step
+	if start := c.Steps.Starts(c.State.Primary.Node, c.State.Primary.Slot).Last(); start != nil {
+		restarted = facts.Later(restarted, start.Since)
+	}
+	return c.Now.Sub(restarted) < reportAge && slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		in, live := c.LiveInstance(n)
 		return live && in.Streaming && !n.Primary && n.ID() != to.ID()
 	})

@@ -70,7 +70,7 @@ func longestUptime(c *facts.Cluster, version string) (longest time.Duration, run
 		for _, declared := range n.Member.Services {
 			svc, _ := n.View.Status.Service(declared.Slot)
 			switch start := c.Steps.Starts(n.ID(), declared.Slot).Last(); {
-			case start == nil || start.Args.Version != version:
+			case start == nil || start.Args.Version != version || c.Steps.RestartedSince(start):
 			case start.Open():
 				running = true
 			case svc.Up() || !n.View.Reachable && start.Outcome.Status != model.StatusFailed:

@@ -59,6 +59,7 @@ type database struct {
 	log                   []int
 	history               string
 	following             string
+	streamedFrom          string // since the process and the agent started
 	streaming, diverged   bool
 	dies                  time.Time // when the process will crash
 	lags                  time.Time // replication is stalled until this time
@@ -85,7 +86,7 @@ func (n *simNode) up() bool { return n.alive && n.agent && !n.cut && !n.paused }
 
 func (n *simNode) stopDB() {
 	n.db.running, n.db.writable, n.db.streaming, n.db.hung, n.db.role, n.db.following = false, false, false, false, "", ""
-	n.db.ending = false
+	n.db.ending, n.db.streamedFrom = false, ""
 	for _, p := range n.procs {
 		p.ends()
 	}
@@ -107,7 +108,7 @@ func (n *simNode) crashAgent() {
 func (n *simNode) startAgent() {
 	n.alive, n.agent, n.exiting, n.wakes = true, true, false, time.Time{}
 	n.bootID++
-	n.db.place, n.db.before, n.db.earlier = model.Place{}, nil, nil
+	n.db.place, n.db.before, n.db.earlier, n.db.streamedFrom = model.Place{}, nil, nil, ""
 	n.restarts = n.pending
 }
 
@@ -121,12 +122,12 @@ func (n *simNode) status() model.NodeStatus {
 	if d.running {
 		in.Version = d.launched.Version
 	}
-	started := ""
+	started, source := "", d.streamedFrom
 	if d.begun {
 		started = fmt.Sprint(d.start)
 	}
 	st.Services = []model.ServiceStatus{{Service: serviceOf(n), Traits: replicatedTraits, Instance: in,
-		Unit: model.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched}}
+		Unit: model.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched, StreamedFrom: &source}}
 	return st
 }
 
@@ -402,6 +403,7 @@ func (w *world) stream(n *simNode) {
 		d.lags = w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond)
 		w.counts["lagging replicas"]++
 	}
+	d.streamedFrom = d.following
 	if d.history, d.past, d.streaming = src.db.history, src.db.past, true; !d.stalled && (!w.faults || !w.now.Before(d.lags)) {
 		d.log = slices.Clip(src.db.log) // entries are never modified
 	}

@@ -51,6 +51,26 @@ type watcher struct {
 	replied  time.Time // when the engine last gave a complete report
 	moved    time.Time // when Instance.Work last made progress
 	ending   string    // the start whose server an operation has stopped
+	upstream upstream
+}
+
+// upstream is the address from which a process was last seen to replicate.
+type upstream struct {
+	process unitProcess
+	address string
+}
+
+// after returns u as it is after an observation. A restart erases it, whoever caused that, and a
+// server that hangs or hides its PID for a while does not.
+func (u upstream) after(unit model.UnitState, in model.Instance) upstream {
+	now := unitProcess{unit.StartID, cmp.Or(in.PID, u.process.pid)}
+	switch {
+	case in.Running && in.Streaming:
+		return upstream{now, in.Following}
+	case now != u.process, !unit.Active && !in.Running:
+		return upstream{}
+	}
+	return u
 }
 
 type statusReply struct {
@@ -102,10 +122,10 @@ func (w *watcher) status() model.ServiceStatus {
 	sel := w.r.journal.selection(w.svc.Slot)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	instance := w.instance
+	instance, source := w.instance, w.upstream.address
 	instance.Warnings = slices.Concat(instance.Warnings, w.drift)
 	return model.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: instance, Unit: w.unit,
-		Selected: sel.Selected, Launched: sel.Launched, Backups: backupTraits(w.svc)}
+		Selected: sel.Selected, Launched: sel.Launched, StreamedFrom: &source, Backups: backupTraits(w.svc)}
 }
 
 func (w *watcher) lastMoved() time.Time {
@@ -230,7 +250,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
 	}
-	w.instance, w.unit, w.problem = instance, unit, problem
+	w.instance, w.unit, w.problem, w.upstream = instance, unit, problem, w.upstream.after(unit, instance)
 	w.mu.Unlock()
 	w.r.journal.writeIfDue(time.Now())
 	w.r.mu.Lock()

@@ -338,3 +338,47 @@ func TestOutputOfAHealthyServiceWithARoleIsNotSearched(t *testing.T) {
 		}
 	})
 }
+
+// orphaned is an engine whose replica streams from "primary" until that is lost.
+type orphaned struct {
+	dbhooks.Engine
+	lost atomic.Bool
+}
+
+func (e *orphaned) Status(ctx context.Context) (model.Instance, error) {
+	in, err := e.Engine.Status(ctx)
+	in.Following, in.Streaming = "primary", in.Version != "" && !e.lost.Load()
+	return in, err
+}
+
+func TestStreamedFromLastsAsLongAsTheProcess(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t)
+		deps, engine := h.deps(), &orphaned{Engine: h.db}
+		deps.Services[0].Engine = engine
+		a := run(t, deps)
+		a.follower(t, 1)
+		for _, tt := range []struct {
+			event  string
+			happen func()
+			want   string
+		}{
+			{"it streams", func() {}, "primary"},
+			{"the primary is lost", func() { engine.lost.Store(true) }, "primary"},
+			{"it hangs", func() { h.db.Faults(database.Faults{Hang: true}) }, "primary"},
+			{"it responds again", func() { h.db.Faults(database.Faults{}) }, "primary"},
+			{"it is restarted between two polls", func() {
+				if err := h.units.Restart(t.Context(), systemd.Unit{Name: "db"}); err != nil {
+					t.Fatal(err)
+				}
+			}, ""},
+		} {
+			tt.happen()
+			time.Sleep(time.Minute)
+			if got := *a.service(t).StreamedFrom; got != tt.want {
+				t.Errorf("%s: got %q, want %q", tt.event, got, tt.want)
+			}
+		}
+	})
+}

@@ -51,6 +51,7 @@ func (s postgresCluster) scenarios() []postgresScenario {
 		{name: "all hosts boot with a typo in the agent's configuration", run: s.bootWithTypo, long: true},
 		{name: "durability is preferred", run: s.loseStandbysWhenPreferred, database: ", durability: preferred", long: true},
 		{name: "durability is local", run: s.partitionAsyncPrimary, database: asynchronous},
+		{name: "hosts are powered off in turn", run: s.powerOffInTurn, database: asynchronous},
 		{name: "a rewind fails", run: s.failRewind, long: true},
 		{name: "queries block replay on the standbys", run: s.losePrimaryWithBlockedReplay, database: withLongQueries, long: true},
 		{name: "a standby is down for longer than WAL is retained", run: s.outlastWALRetention, database: withLittleWAL, long: true},

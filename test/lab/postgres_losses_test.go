@@ -86,6 +86,31 @@ func (s postgresCluster) loseAllHosts(t *testing.T, rec *harness.Recorder) {
 	t.Logf("all hosts were lost, the primary is %s: no write was acknowledged for %s", harness.PrimaryHost(after), s.gapSince(rec, at))
 }
 
+// powerOffInTurn powers off the standbys and then the primary, each with writes that the previous
+// one lacks. The primary boots 15 s after the standbys, which postgresql.service starts by itself.
+func (s postgresCluster) powerOffInTurn(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	primary, standbys := harness.PrimaryHost(before), harness.Replicas(before)
+	s.lab(t, "kill", standbys[0])
+	rec.AwaitWriteAfterLease(t)
+	s.lab(t, "kill", standbys[1])
+	rec.AwaitWrite(t) // the lease outlasts the quorum
+	s.lab(t, "kill", primary)
+	for _, host := range standbys {
+		s.lab(t, "start", host)
+	}
+	booted := time.Now()
+	s.await(t, "a failover has the standbys' positions", harness.Holds(func(r model.Report) bool {
+		surveyed := r.State.Failover != nil && len(r.State.Survey()) == len(standbys)
+		return r.State.Primary.Epoch > before.State.Primary.Epoch || surveyed && time.Since(booted) >= 15*time.Second
+	}))
+	s.lab(t, "start", primary)
+	after := s.awaitHealthy(t)
+	if lost := harness.MissingWrites(rec.Written(), harness.Accepted, rec.ReadBack(t, postgresReader{}, after)); len(lost) > 0 {
+		t.Errorf("%d committed rows are lost\n%s", len(lost), eventsBetween(before, after))
+	}
+}
+
 // bootWithTypo adds a typo to the configuration of every running agent, and then cuts the power.
 func (s postgresCluster) bootWithTypo(t *testing.T, rec *harness.Recorder) {
 	const file = "/etc/ferryman/agent.d/typo.yaml"

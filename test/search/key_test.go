@@ -74,7 +74,7 @@ func (c *cluster) hashHosts(h *hasher) {
 	for s := range c.all {
 		h.targets(s.selected, s.launched)
 		h.small(s.source, s.sync.Replicas)
-		h.flags(s.running, s.crashed, s.starts > 0, s.connected, s.drained, s.initialised, s.converted, s.promoted,
+		h.flags(s.running, s.crashed, s.starts > 0, s.connected, s.streamedFrom > 0, s.drained, s.initialised, s.converted, s.promoted,
 			s.writable, s.fenced, s.diverged, s.epoch == p.Epoch, s.history == p.History, s.history == p.Before,
 			strings.HasPrefix(s.writes, c.acked), strings.HasPrefix(c.acked, s.writes))
 	}

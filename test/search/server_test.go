@@ -50,6 +50,7 @@ type server struct {
 	starts             int // since the host booted
 	running, crashed   bool
 	connected          bool // to the primary or, with roles, to the rest of the database
+	streamedFrom       int  // the node to which this process was last connected
 	drained            bool
 
 	data
@@ -119,6 +120,7 @@ func (s *server) setting(t model.Target) string {
 
 func (s *server) stop() {
 	s.running, s.promoted, s.writable, s.connected, s.source = false, false, false, false, 0
+	s.streamedFrom = 0
 }
 
 func (s *server) crash() {
@@ -157,6 +159,7 @@ func (c *cluster) serviceStatus(s *server) model.ServiceStatus {
 	}
 	if s.running {
 		in.Role, in.Following, in.Streaming = model.RoleReplica, addresses[s.source], s.connected
+		status.StreamedFrom = &addresses[s.streamedFrom]
 		in.SyncReplicas, in.SyncOf = s.sync.Replicas, s.sync.Of
 	}
 	if s.promoted {
@@ -191,7 +194,7 @@ func (c *cluster) replicate() {
 		s.connected = from.running && from.initialised && from.readableBy(s.launched.Version) &&
 			from.major == s.major && from.stage != reserve && strings.HasPrefix(from.writes, s.writes)
 		if s.connected {
-			s.writes, s.history, s.author = from.writes, from.history, from.author
+			s.writes, s.history, s.author, s.streamedFrom = from.writes, from.history, from.author, s.source
 		}
 	}
 	if p := c.primary(); p != nil && !p.written {

@@ -48,7 +48,7 @@ type Cluster struct {
 // New derives the facts for one planning pass.
 func New(s model.State, v model.View, now time.Time) *Cluster {
 	c := &Cluster{State: s, View: v, Now: now, Policy: s.Policy()}
-	c.Steps = steplog.Of(&c.State)
+	c.Steps = steplog.Of(&c.State, v.Nodes)
 	if s.Accepted != nil {
 		c.Engine = s.Accepted.Document.Database.Engine
 	}

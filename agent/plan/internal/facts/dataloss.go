@@ -35,12 +35,11 @@ func (e Election) DataLoss(winner model.NodeID) string {
 func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 	c := e.c
 	h := e.Answers[slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })]
-	at, lastSeen := c.position(answered(h)), Later(c.State.Written.At, c.View.Written.At)
+	at := c.position(answered(h))
 	// A replica that has restarted may have come back with less than it confirmed.
 	witnesses := Tally(e.Answers, func(o model.Held) bool {
-		start := c.Steps.Starts(o.Node, e.f.Slot).Last()
 		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 && o.History == h.History &&
-			o.Position <= h.Position && (start == nil || start.Since.Before(lastSeen))
+			o.Position <= h.Position && e.KeptRunning(o.Node)
 	})
 	required := c.State.Required()
 	if !c.requiresDurability() || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
@@ -48,6 +47,18 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 		return ""
 	}
 	return acknowledgedWritesKept(h.History)
+}
+
+// KeptRunning reports whether a replica still runs the process that replicated from the old primary.
+// The absence of a start step does not show that: servers also start at boot, by Restart= and by hand.
+func (e Election) KeptRunning(id model.NodeID) bool {
+	svc, _ := e.c.View.Nodes[id].Status.Service(e.f.Slot)
+	return svc.Instance.Running && slices.ContainsFunc(e.c.State.Members[e.f.From].Services, func(old model.Service) bool {
+		if svc.StreamedFrom == nil { // an older agent
+			return e.c.Steps.ConnectedProcessTo(id, e.f.Slot, old.Address)
+		}
+		return old.Slot == e.f.Slot && *svc.StreamedFrom == old.Address
+	})
 }
 
 func acknowledgedWritesKept(history string) string {

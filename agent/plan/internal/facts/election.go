@@ -121,9 +121,8 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 	if !live || !e.c.IsAhead(answered(h), in) {
 		return ""
 	}
-	started := e.c.Steps.StartID(h.Node, e.f.Slot)
 	for _, st := range e.c.Steps.Attempts(h.Node, e.f.Slot, model.OpPreflight, e.f.Survey) {
-		if st.Args.Alone && st.Outcome.Done() && st.ID >= started {
+		if st.Args.Alone && st.Outcome.Done() && !e.c.Steps.RestartedSince(&st) {
 			return ""
 		}
 	}
@@ -281,6 +280,6 @@ func (c *Cluster) rehearsedElection() Election {
 	trial.State.Failover = &model.Failover{
 		From: primary.Node, Slot: primary.Slot, Proof: "assumed", FirstStep: first, Survey: first,
 	}
-	trial.Steps = steplog.Of(&trial.State)
+	trial.Steps = steplog.Of(&trial.State, c.View.Nodes)
 	return trial.Election()
 }

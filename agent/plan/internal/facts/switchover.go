@@ -221,7 +221,7 @@ func (c *Cluster) OldPrimaryMayHaveRegressed(sw *model.Switchover) bool {
 		// The first condition covers a start by hand, which leaves no step.
 		return sw.Began.Sub(written.At) > ReportGrace || start != nil && !written.At.After(start.Outcome.Ended)
 	}
-	return start != nil
+	return start != nil || c.Steps.RestartedSince(c.Steps.LastSuccess(sw.From, sw.Slot, model.OpPromote))
 }
 
 // BetterCandidate returns why another node has or may have more than both the candidate of sw and

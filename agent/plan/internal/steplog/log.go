@@ -26,10 +26,11 @@ import (
 // Log is a read-only view of the step history. Callers must not modify the steps it returns.
 type Log struct {
 	state *model.State
+	nodes map[model.NodeID]model.NodeView
 }
 
-// Of returns the step history of s.
-func Of(s *model.State) Log { return Log{s} }
+// Of returns the step history of s. The nodes' reports show which steps predate their processes.
+func Of(s *model.State, nodes map[model.NodeID]model.NodeView) Log { return Log{s, nodes} }
 
 // WithCompleted returns a copy of s in which steps have been committed and have succeeded with
 // the results in their outcomes. It serves dry runs.

@@ -54,6 +54,9 @@ func (l Log) ProvenPosition(node model.NodeID, in model.Instance) uint64 {
 		if !st.Outcome.Done() {
 			continue
 		}
+		if l.compareWithStart(st) < 0 {
+			break
+		}
 		// A preflight that reported NoReturn is kept after later starts have been trimmed.
 		if st.Outcome.Result.History == in.History && !st.Outcome.Result.NoReturn {
 			position = max(position, st.Outcome.Result.Position)
@@ -218,7 +221,10 @@ func (l Log) PromotedInEpoch() bool {
 func (l Log) PrimaryRestartedInEpoch() bool {
 	primary := l.state.Primary
 	start := l.LastClosed(primary.Node, primary.Slot, model.OpStart, 0)
-	return start != nil && start.Outcome.Ended.After(primary.Since)
+	return start != nil && start.Outcome.Ended.After(primary.Since) || l.RestartedSince(l.newest(func(st *model.Step) bool {
+		return st.Node == primary.Node && st.Service == primary.Slot && st.Outcome.Done() &&
+			!st.Outcome.Ended.After(primary.Since)
+	}))
 }
 
 // UnpromotedStart returns the newest successful start of a service if no successful promotion has

@@ -22,12 +22,45 @@ func (l Log) LastSuccess(node model.NodeID, service string, op model.Op) *model.
 	return nil
 }
 
-// StartID returns the ID of the step that started a service's process, or 0 if it is not known.
+// StartID returns the ID of the step that last started a service, or 0 if it is not known. The
+// service may have been restarted since without a step; see RestartedSince.
 func (l Log) StartID(node model.NodeID, service string) uint64 {
 	if st := l.LastSuccess(node, service, model.OpStart); st != nil {
 		return st.ID
 	}
 	return 0
+}
+
+// RestartedSince reports whether the service of the closed step st has been started after it: by a
+// step, at boot, by the service manager or by hand. It is false if st is nil.
+func (l Log) RestartedSince(st *model.Step) bool {
+	return st != nil && (l.StartID(st.Node, st.Service) > st.ID || l.compareWithStart(st) < 0)
+}
+
+// compareWithStart returns -1 if st ended before the running process of its service started, +1 if
+// it ended afterwards, and 0 if that is unknown. It uses only times from the node's own report,
+// because those in the history are by a leader's clock.
+func (l Log) compareWithStart(st *model.Step) (order int) {
+	status := l.nodes[st.Node].Status
+	svc, _ := status.Service(st.Service)
+	if !svc.Unit.Active || svc.Unit.Since.IsZero() {
+		return 0
+	}
+	for _, o := range status.Outcomes {
+		if o.Step == st.ID {
+			return o.Ended.Compare(svc.Unit.Since)
+		} else if o.Step > st.ID && o.Ended.Before(svc.Unit.Since) { // a node reports only its latest
+			order = -1
+		}
+	}
+	return order
+}
+
+// ConnectedProcessTo reports whether a step has connected the running process of a service to the
+// source at address.
+func (l Log) ConnectedProcessTo(node model.NodeID, service, address string) bool {
+	follow := l.lastDone(node, service, model.OpFollow)
+	return follow != nil && follow.Args.From == address && l.compareWithStart(follow) > 0
 }
 
 // Starts returns the attempts to start a service.

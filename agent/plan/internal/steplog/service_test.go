@@ -24,7 +24,7 @@ func TestCrashRestartsIgnoreCleanShutdowns(t *testing.T) {
 			ID: 1, Op: model.OpStart, Node: "n1", Service: "db",
 			Outcome: &model.Outcome{Status: model.StatusDone, PriorExit: tt.exit, Reason: tt.reason},
 		}}}
-		if got := len(steplog.Of(&s).CrashRestarts("n1", svc)); got != tt.want {
+		if got := len(steplog.Of(&s, nil).CrashRestarts("n1", svc)); got != tt.want {
 			t.Errorf("%s: got %d restarts, want %d", name, got, tt.want)
 		}
 	}
