@@ -95,6 +95,7 @@ func TestTiers(t *testing.T) {
 		return carrying(carrying(managers().document(two), "n1", "data"), "n2", "data")
 	}
 	data := func(st *step) { st.Service = "data" }
+	sql := func(st *step) { st.Service = "sql" }
 	longAgo := func(st *step) { data(st); ago(time.Minute)(st) }
 	unhealthy := func(s *model.ServiceStatus) { s.Instance.Healthy = false }
 	// Two updates are open, and maxUnavailable has been lowered to 1 since they began.
@@ -112,7 +113,12 @@ func TestTiers(t *testing.T) {
 			m.Want, m.Maintenance = model.WantMaintenance, &model.Maintenance{Until: t0.Add(time.Hour)}
 		}), "", "budget"},
 		{"or it has only just failed", failing(upgrade(), "sql", time.Second), "", "budget"},
-		{"or has the new version", done(failing(upgrade(), "sql", time.Minute), "sql", "n2"), "", "budget"},
+		{"or has only just been started", failing(upgrade(), "sql", time.Minute).did(model.OpStart, "n2", sql), "", "budget"},
+		{"or is about to be", of(failing(carrying(upgrade(), "n1", "manager"), "sql", time.Minute), "n2", "sql", down), "start n2", "budget"},
+		{"a later start does not renew that time", failing(upgrade(), "sql", time.Hour).
+			did(model.OpStart, "n2", func(st *step) { sql(st); ago(time.Minute)(st) }).did(model.OpStart, "n2", sql),
+			"begin-passage n1 database 2", ""},
+		{"it blocks the update if it has the new version", done(failing(upgrade(), "sql", time.Minute), "sql", "n2"), "", "budget"},
 		{"a lowered limit applies to open updates", lowered(), "stop n1", "budget"},
 		{"the stopped one finishes first", of(lowered(), "n1", "data", down), "switch n1 2", "budget"},
 		{"both stop within the limit", lowered().document(two), "stop n1; stop n3", ""},

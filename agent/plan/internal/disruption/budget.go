@@ -37,7 +37,8 @@ type service struct {
 type Budget struct {
 	c *facts.Cluster
 	// going are the services that are going down, whatever they last reported.
-	going []service
+	going  []service
+	starts []model.Step // open or admitted
 	// stopping and regrouping report a step that takes a service down, and one that adds a group.
 	stopping, regrouping bool
 }
@@ -91,6 +92,9 @@ func (b *Budget) Count(st model.Step) {
 		b.Take(st.Node, slot)
 		b.stopping = true
 	}
+	if st.Op == model.OpStart {
+		b.starts = append(b.starts, st)
+	}
 	b.regrouping = b.regrouping || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute
 }
 
@@ -125,7 +129,7 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 		return upgrade.Room(c.State, taken, node)
 	}
 	if purpose == Update {
-		nodes = c.ExcuseLaterTiers(nodes, n)
+		nodes = c.ExcuseLaterTiers(nodes, n, b.starts...)
 	}
 	gate := upgrade.Budget(c.Policy.MaxUnavailable, model.PartDatabase, nodes, nil, node)
 	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))

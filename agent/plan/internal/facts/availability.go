@@ -54,8 +54,9 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 }
 
 // ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
-// which the rollout will update after the unit n. That update may be their repair.
-func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node) []upgrade.Node {
+// which the rollout will update after the unit n. That update may be their repair, but a start gets
+// its chance first, including the starts that this pass has admitted.
+func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node, admitted ...model.Step) []upgrade.Node {
 	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
 	later := func(s model.ServiceStatus) bool {
 		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
@@ -63,12 +64,26 @@ func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node) []upgra
 	for i, o := range nodes {
 		active := o.View.Reachable && o.Member.Want == model.WantActive
 		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && anyService(o, later) &&
-			!anyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) {
+			!anyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) &&
+			!c.isRecovering(o, admitted) {
 			nodes = slices.Clone(nodes)
 			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
 		}
 	}
 	return nodes
+}
+
+// isRecovering reports whether a service of n is making progress, or has had less than StallAfter
+// since its first start in this outage. A freeze can delay that start for any time.
+func (c *Cluster) isRecovering(n upgrade.Node, admitted []model.Step) bool {
+	return c.isMakingProgress(n) || anyService(n, func(svc model.ServiceStatus) bool {
+		for _, st := range c.Steps.Starts(n.ID(), svc.Slot) {
+			if !st.Since.Before(n.View.DownSince) {
+				return c.Now.Sub(st.Since) < StallAfter
+			}
+		}
+		return slices.ContainsFunc(admitted, func(st model.Step) bool { return st.Node == n.ID() && st.Service == svc.Slot })
+	})
 }
 
 // UnreachableFor returns how long this leader has had no response from n, counting at most from
