@@ -89,8 +89,8 @@ type State struct {
 	Paused *Hold `json:"paused,omitempty"`
 	// Frozen is set by `ferryman freeze`.
 	Frozen *Hold `json:"frozen,omitempty"`
-	// Unmanaged is set by `ferryman pause` and cleared by `ferryman resume`: agents and guards leave
-	// the databases alone.
+	// Unmanaged is set by `ferryman pause` and cleared by `ferryman resume`: agents and guards
+	// leave the databases alone.
 	Unmanaged *Hold `json:"unmanaged,omitempty"`
 	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
 	Superseded []NodeID `json:"superseded,omitempty"`

@@ -49,8 +49,8 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 	return acknowledgedWritesKept(h.History)
 }
 
-// KeptRunning reports whether a replica still runs the process that replicated from the old primary.
-// The absence of a start step does not show that: servers also start at boot, by Restart= and by hand.
+// KeptRunning reports whether a replica still runs the process that streamed from the old primary.
+// Steps cannot show that, because servers also start at boot, by Restart= and by hand.
 func (e Election) KeptRunning(id model.NodeID) bool {
 	svc, _ := e.c.View.Nodes[id].Status.Service(e.f.Slot)
 	return svc.Instance.Running && slices.ContainsFunc(e.c.State.Members[e.f.From].Services, func(old model.Service) bool {
