@@ -83,18 +83,18 @@ func TestLoadRefuses(t *testing.T) {
 		"unknown key":       {text: valid + "cluster: {max_voter: 3}\n", want: []string{"agent.yaml:5: cluster.max_voter: unknown key; did you mean cluster.max_voters?"}},
 		"wrong section":     {text: valid + "zone: a\n", want: []string{"agent.yaml:5: zone: unknown key; did you mean node.zone?"}},
 		"nothing near":      {text: valid + "colour: red\n", want: []string{"agent.yaml:5: colour: unknown key"}},
-		"all at once":       {text: valid + "clutser: {}\nmaintenance: 5\njoin: {a: b}\n", want: []string{"clutser: unknown key; did you mean cluster?", "5\" is not a duration", "join: is a mapping, expected a list"}},
-		"wrong type":        {text: valid + "cluster:\n  max_voters: many\n", want: []string{`agent.yaml:6: cluster.max_voters: is "many", expected a whole number`}},
-		"not a section":     {text: valid + "cluster: 3\n", want: []string{"agent.yaml:5: cluster: the value must be a mapping"}},
+		"all at once":       {text: valid + "clutser: {}\nmaintenance: 5\njoin: {a: b}\n", want: []string{"clutser: unknown key; did you mean cluster?", "5\" is not a duration", "join: is a mapping; expected a list"}},
+		"wrong type":        {text: valid + "cluster:\n  max_voters: many\n", want: []string{`agent.yaml:6: cluster.max_voters: is "many"; expected a whole number`}},
+		"not a section":     {text: valid + "cluster: 3\n", want: []string{"agent.yaml:5: cluster: is the number 3; expected a mapping"}},
 		"set twice":         {text: valid + "maintenance: 5s\nmaintenance: 6s\n", want: []string{"agent.yaml:6: maintenance: this key is set twice, first on line 5"}},
 		"not yaml":          {text: "node: [", want: []string{"agent.yaml:1: "}},
 		"tab":               {text: valid + "cluster:\n\tmax_voters: 3\n", want: []string{"agent.yaml:6: this line is indented with a tab"}},
 		"no-break space":    {text: valid + "log:\n  level:\u00a0warn\n  format: json\n", want: []string{"agent.yaml:6: the line contains a no-break space (U+00A0)"}},
 		"odd key":           {text: valid + "\u00a0log: {}\n", want: []string{"unknown key; it contains a no-break space (U+00A0)"}},
 		"not UTF-8":         {text: valid + "# f\xfcr\n", want: []string{"agent.yaml:5: the file is not UTF-8 text"}},
-		"fraction":          {text: valid + "cluster: {max_voters: 5.7}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"5.7\", expected a whole number"}},
-		"octal":             {text: valid + "cluster: {max_voters: 011}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"011\", expected a whole number"}},
-		"two documents":     {text: valid + "---\nlog: {}\n", want: []string{"more than one YAML document"}},
+		"fraction":          {text: valid + "cluster: {max_voters: 5.7}\n", want: []string{"agent.yaml:5: cluster.max_voters: is the number 5.7; expected a whole number"}},
+		"octal":             {text: valid + "cluster: {max_voters: 011}\n", want: []string{"agent.yaml:5: cluster.max_voters: is the number 011; expected a whole number"}},
+		"two documents":     {text: valid + "---\nlog: {}\n", want: []string{"a second YAML document begins here"}},
 		"even voters":       {text: valid + "cluster: {max_voters: 4}\n", want: []string{"agent.yaml:5: cluster.max_voters: 4: the number of Raft voters must be odd"}},
 		"negative time-out": {text: valid + "cluster: {dead_after: -1s}\n", want: []string{"cluster.dead_after: -1s: must be greater than 0"}},
 		"slash in name":     {text: strings.Replace(valid, "n1", "n/1", 1), want: []string{`agent.yaml:2: node.name: "n/1": a name may have only letters`}},
@@ -222,6 +222,18 @@ func TestLoadReadsWhatWasMeant(t *testing.T) {
 	}
 	if c, err := config.Load(write(t, t.TempDir(), "agent.yaml", string(wide)), nil); err != nil || c.Node.Name != "n1" {
 		t.Errorf("UTF-16: got %q, %v", c.Node.Name, err)
+	}
+}
+
+// A desired state may use none of these forms, but existing configurations do.
+func TestLoadAcceptsAliasesDottedKeysAndEmptyValues(t *testing.T) {
+	t.Parallel()
+	text := valid + "node.zone: &zone east\ntls: {dir: !!str /tls}\nlog.level:\nhooks:\njoin: [&peer 'a:1', ~]\n" +
+		"source.token_file: *zone\n"
+	c, err := config.Load(write(t, t.TempDir(), "agent.yaml", text), nil)
+	if err != nil || c.Node.Name != "n1" || c.Node.Zone != "east" || c.Source.TokenFile != "east" ||
+		c.TLS.Dir != "/tls" || c.Log.Level != "info" || len(c.Join) != 1 {
+		t.Errorf("got %+v, %v", c, err)
 	}
 }
 

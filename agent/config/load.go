@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -50,9 +51,14 @@ func LoadAPIServer(path string, environ []string) (APIServer, error) {
 
 // load fills the struct that into points to, and returns where each key was last set.
 func load(into any, path string, environ []string) (map[string]place, error) {
-	s := schemaOf(reflect.TypeOf(into).Elem())
-	v := viper.New()
-	origin := map[string]place{}
+	t, v, origin := reflect.TypeOf(into).Elem(), viper.New(), map[string]place{}
+	set := func(key string, value any, at place) {
+		// A list replaces that of an earlier file.
+		maps.DeleteFunc(origin, func(k string, _ place) bool { return strings.HasPrefix(k, key+"[") })
+		if origin[key] = at; value != nil {
+			v.Set(key, value)
+		}
+	}
 	var problems Problems
 
 	files, err := Files(path)
@@ -64,20 +70,9 @@ func load(into any, path string, environ []string) (map[string]place, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the configuration: %w", err)
 		}
-		values := map[string]any{}
-		found := s.check(file, raw, values, origin)
-		problems = append(problems, found...)
-		if len(found) > 0 {
-			continue
-		}
-		if err := v.MergeConfigMap(values); err != nil {
-			return nil, fmt.Errorf("read %s: %w", file, err)
-		}
+		problems = append(problems, checkFile(t, file, raw, set)...)
 	}
-	problems = append(problems, s.checkEnv(environ, func(key string, value any, at place) {
-		v.Set(key, value)
-		origin[key] = at
-	})...)
+	problems = append(problems, schemaOf(t).checkEnv(environ, set)...)
 	if len(problems) > 0 {
 		return nil, problems
 	}

@@ -57,9 +57,15 @@ func (p Problems) err() error {
 	return p
 }
 
-// hint suggests the key that was probably meant: the same name in another section, or a similar
-// name. If s describes a list entry, entry is that entry's key prefix.
-func (s schema) hint(entry, key string) string {
+// hint suggests what was meant by an unknown key in the section at path: the same name in another
+// section, or a similar name.
+func (s schema) hint(path, key string, _ []string) string {
+	entry := ""
+	if list, _, ok := strings.Cut(path, "["); ok {
+		s, entry = schemaOf(s[list].Type().Elem()), path+"."
+	} else if path != "" {
+		key = path + "." + key
+	}
 	name := func(k string) string { return k[strings.LastIndexByte(k, '.')+1:] }
 	for _, k := range s.settings() {
 		if name(k) == name(key) {

@@ -46,7 +46,8 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 			// Uncommented, every key is there and means what it shall.
 			all := settingComment.ReplaceAllString(string(raw), "$1$2")
 			s, origin := schemaOf(reflect.TypeOf(test.want)), map[string]place{}
-			if problems := s.check(test.file, []byte(all), map[string]any{}, origin); len(problems) > 0 {
+			set := func(key string, _ any, at place) { origin[key] = at }
+			if problems := checkFile(reflect.TypeOf(test.want), test.file, []byte(all), set); len(problems) > 0 {
 				t.Fatal(problems)
 			}
 			lines := strings.Split(string(raw), "\n")

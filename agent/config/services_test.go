@@ -111,9 +111,9 @@ func TestServicesGetInEachOthersWay(t *testing.T) {
 		"a witness":        {text: strings.Replace(shared, "name: n1", "name: n1, witness: true", 1), want: []string{"services: this key is set on a witness"}},
 		"a misspelt key":   {text: head + "services:\n" + exec("adress: 'a:1'"), want: []string{"agent.yaml:4: services[0].adress: unknown key; did you mean services[0].address?"}},
 		"a key of nowhere": {text: head + "services:\n" + exec("address: 'a:1', password_file: /p, username: 'a b'"), want: []string{`agent.yaml:4: services[0].username: "a b": in the user name, only printable`}},
-		"no list":          {text: head + "services: {engine: redis}\n", want: []string{"agent.yaml:3: services: is a mapping, expected a list"}},
+		"no list":          {text: head + "services: {engine: redis}\n", want: []string{"agent.yaml:3: services: is a mapping; expected a list"}},
 		"no engine":        {text: head + "services:\n  - slot: a\n", want: []string{"agent.yaml:4: services[0].engine: must be set"}},
-		"no section":       {text: head + "services: [redis]\n", want: []string{"agent.yaml:3: services[0]: the value must be a mapping"}},
+		"no section":       {text: head + "services: [redis]\n", want: []string{"agent.yaml:3: services[0]: is \"redis\"; expected a mapping"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

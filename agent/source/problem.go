@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/agent/internal/yamlstruct"
+	"ferryman/internal/text/spelling"
 	"ferryman/model"
 )
 
@@ -53,4 +55,20 @@ func join(problems []Problem) error {
 		errs = append(errs, p)
 	}
 	return errors.Join(errs...)
+}
+
+// short returns as much of text as an error may repeat.
+func short(text string) string { return yamlstruct.Short(text) }
+
+// suggestion returns a hint with the most similar known key, or with all of them if none is close.
+func suggestion(key string, known []string) string {
+	if len(key) > yamlstruct.MaxShown || len(known) == 0 {
+		return ""
+	}
+	distance := func(to string) int { return spelling.Distance(strings.ToLower(key), strings.ToLower(to)) }
+	nearest := slices.MinFunc(known, func(a, b string) int { return distance(a) - distance(b) })
+	if distance(nearest) > max(2, len(nearest)/3) {
+		return fmt.Sprintf("; valid keys here: %s", strings.Join(known, ", "))
+	}
+	return fmt.Sprintf("; did you mean %s?", nearest)
 }

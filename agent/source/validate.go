@@ -224,7 +224,7 @@ func durations(p model.Policy) []namedDuration {
 func (d *decoder) zeros(doc model.Document) []Problem {
 	var c checker
 	refuse := func(zero bool, path, format string, args ...any) {
-		_, present := d.lines[path]
+		_, present := d.Lines[path]
 		c.refuse(zero && present, path, format, args...)
 	}
 	refuse(doc.Generation == 0, "generation", "must be at least 1")

@@ -235,7 +235,8 @@ var folders = []struct {
 
 	{"agent/hooks", []string{"model", "dbhooks/exec"}},
 	{"agent/text", nil},
-	{"agent/config", []string{"model", "agent/hooks", "agent/text", "internal/engines/engine", "internal/engines/builtin", "internal/text/spelling"}},
+	{"agent/internal/yamlstruct", []string{"agent/text"}},
+	{"agent/config", []string{"model", "agent/hooks", "agent/internal/yamlstruct", "internal/engines/engine", "internal/engines/builtin", "internal/text/spelling"}},
 	{"agent/setup", []string{"model", "agent/config", "internal/engines/handback", "internal/engines/engine", "internal/engines/builtin"}},
 	{"agent/telemetry", []string{"model"}},
 	{"agent/state", []string{"model", "upgrade", "internal/engines/builtin", "internal/rules/operation"}},
@@ -254,7 +255,7 @@ var folders = []struct {
 	{"agent/identity", []string{"model", "agent/text"}},
 	{"agent/rpc", []string{"model", "agent/identity"}},
 	{"agent/source", []string{
-		"model", "agent/text", "internal/engines/builtin", "internal/wait", "internal/text/spelling", "internal/text/redact",
+		"model", "agent/internal/yamlstruct", "agent/text", "internal/engines/builtin", "internal/wait", "internal/text/spelling", "internal/text/redact",
 		"internal/host/dirwatch", "internal/host/settle",
 	}},
 	{"agent/patroni", []string{"model", "agent/text"}},
@@ -461,7 +462,7 @@ var modules = map[string][]string{
 	"github.com/spf13/cobra":                    commandPackages,
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleet/fleetstore"},
-	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", cmd + "cli", cmd + "support/edit"},
+	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/internal/yamlstruct", "agent/patroni", "agent/source", cmd + "cli", cmd + "support/edit"},
 	"golang.org/x/sys":                          {"internal/host/dirwatch", "agent/guard", "agent/rpc", "internal/engines/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {cmd + "cli", cmd + "commands/servers", cmd + "commands/setup"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
