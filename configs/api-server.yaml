@@ -55,10 +55,9 @@ tls:
 
 # How hosts are created and removed at the agents' request.
 provisioner:
-  # Provisioner: none, process (local agent processes, for demos) or exec.
+  # Provisioner: none or exec.
   kind: none
-  # With kind process: directory for the hosts. Defaults to hosts in the directory of
-  # file.
+  # Deprecated: has no effect, and causes a warning.
   #base_dir: /var/lib/ferryman/hosts
   # With kind exec: path of the provisioning program.
   #exec: /usr/local/lib/ferryman/hosts

@@ -63,7 +63,7 @@ type ServerTLS struct {
 // Provisioner configures how hosts are created and removed.
 type Provisioner struct {
 	Kind string `yaml:"kind"`
-	// BaseDir is where the process provisioner keeps its hosts.
+	// BaseDir is accepted for compatibility. The api-server does not use it.
 	BaseDir string `yaml:"base_dir"`
 	// Exec is the user's program, with kind exec.
 	Exec string `yaml:"exec"`
@@ -81,10 +81,23 @@ func DefaultAPIServer() APIServer {
 
 func (c *APIServer) derive() {
 	if c.File != "" {
-		c.Provisioner.BaseDir = cmp.Or(c.Provisioner.BaseDir, filepath.Join(filepath.Dir(c.File), "hosts"))
+		c.Provisioner.BaseDir = cmp.Or(c.Provisioner.BaseDir, c.defaultBaseDir())
 		c.DataDir = cmp.Or(c.DataDir, filepath.Dir(c.File))
 	}
 	c.DataDir = cmp.Or(c.DataDir, "/var/lib/ferryman-api-server")
+}
+
+func (c APIServer) defaultBaseDir() string { return filepath.Join(filepath.Dir(c.File), "hosts") }
+
+// Warnings describes settings that are valid but have no effect, or keep the server from starting.
+func (c APIServer) Warnings() (all []string) {
+	if dir := c.Provisioner.BaseDir; dir != "" && dir != c.defaultBaseDir() {
+		all = append(all, "provisioner.base_dir is deprecated and has no effect; remove it")
+	}
+	if c.Provisioner.Kind == ProvisionProcess {
+		all = append(all, "`ferryman api-server` does not start with provisioner.kind process; use exec or none")
+	}
+	return all
 }
 
 // minStaleAfter exceeds the 32 seconds between two reports of an idle cluster.

@@ -28,6 +28,9 @@ func apiServerCommand() *cobra.Command {
 				return err
 			}
 			log := newLogger(c.ErrOrStderr(), cfg.Log)
+			for _, w := range cfg.Warnings() {
+				log.Warn("the configuration is valid but may not do what you intend", "because", w)
+			}
 			if os.Getenv("GOGC") == "" {
 				debug.SetGCPercent(50) // decoding reports leaves much garbage
 			}

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"context"
 	"fmt"
 
 	"ferryman/agent"
@@ -18,24 +19,11 @@ func configValidateCommand() *cobra.Command {
 	var path string
 	var server bool
 	c := &cobra.Command{Use: "validate", Short: "Check a configuration for errors", Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) (err error) {
-			var cfg config.Config
-			if server {
-				_, err = config.LoadAPIServer(path, cli.Environment())
-			} else {
-				if cfg, err = cli.LoadConfig(path); err == nil {
-					if err = agent.CheckFiles(cfg); err == nil {
-						err = agent.CheckServices(c.Context(), cfg)
-					}
-					if err != nil {
-						err = fmt.Errorf("%s: %w", path, err)
-					}
-				}
-			}
+		RunE: func(c *cobra.Command, _ []string) error {
+			warnings, err := validateConfig(c.Context(), path, server)
 			if err != nil {
 				return cli.InvalidInput(err)
 			}
-			warnings := cfg.Warnings()
 			for _, w := range warnings {
 				cli.Say(c, "warning: %s", w)
 			}
@@ -49,6 +37,25 @@ func configValidateCommand() *cobra.Command {
 	cli.ConfigFlag(c, &path)
 	c.Flags().BoolVar(&server, "api-server", false, "validate an api-server configuration")
 	return c
+}
+
+// validateConfig checks the configuration of an agent or an api-server, and returns its warnings.
+func validateConfig(ctx context.Context, path string, server bool) ([]string, error) {
+	if server {
+		cfg, err := config.LoadAPIServer(path, cli.Environment())
+		return cfg.Warnings(), err
+	}
+	cfg, err := cli.LoadConfig(path)
+	if err != nil {
+		return nil, err
+	}
+	if err = agent.CheckFiles(cfg); err == nil {
+		err = agent.CheckServices(ctx, cfg)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return cfg.Warnings(), nil
 }
 
 func configShowCommand() *cobra.Command {
