@@ -123,4 +123,5 @@ func PausePending(r model.Report) string {
 	return strings.Join(pending, ", ")
 }
 
+// PrimaryOf returns the name of the primary's node.
 func PrimaryOf(r model.Report) string { return r.State.Members[r.State.Primary.Node].Name }

@@ -55,11 +55,13 @@ func RenderStyle(w io.Writer) render.Options {
 	return render.Options{Color: IsTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
+// IsTerminal reports whether stream is a terminal.
 func IsTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
+// WriteJSON writes data as JSON, with control characters escaped.
 func WriteJSON(w io.Writer, data any, indent string) error {
 	var encoded, escaped bytes.Buffer
 	e := json.NewEncoder(&encoded)

@@ -30,6 +30,7 @@ type RequestCommand struct {
 	DryRun func(io.Writer, model.Report, string) error
 }
 
+// Command returns the described command.
 func (w RequestCommand) Command() *cobra.Command {
 	var k Console
 	var r = model.Request{Kind: w.Kind}

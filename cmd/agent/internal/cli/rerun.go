@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// CheckUsage is the help text of --check.
 const CheckUsage = "change nothing; exit with 0 if there is nothing to do, or with 5 if the command " +
 	"would change something"
 
@@ -19,6 +20,7 @@ func (r *Rerun) AddFlags(c *cobra.Command, done string) {
 	c.Flags().BoolVar(&r.Check, "check", false, CheckUsage)
 }
 
+// Asked reports whether either flag was given.
 func (r *Rerun) Asked() bool { return r.Check || r.ifNeeded }
 
 // Done ends a command that has nothing to do.

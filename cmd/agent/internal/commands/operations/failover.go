@@ -86,7 +86,7 @@ func awaitFailover(
 	return nil
 }
 
-// failoverWaitReason returns the reason why a requested failover has not finished, if the planner gives one.
+// failoverWaitReason returns the planner's reason why a requested failover has not finished, or nil.
 func failoverWaitReason(r model.Report) error {
 	for _, w := range r.Decision.Waits {
 		if w.Rule == model.RulePrimary {

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// Run switches over to the node in args, or to the best candidate, and waits for the result.
 func Run(c *cobra.Command, k *cli.Console, args []string, yes, dry bool) error {
 	return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
 		var to string

@@ -36,6 +36,7 @@ func (o *APIReader) AddServerFlags(c *cobra.Command, purpose string) {
 	c.Flags().StringVar(&o.caFile, "ca-file", "", "CA certificates for --api-server (default: the system trust store)")
 }
 
+// AddFlags adds the server's flags and --cluster.
 func (o *APIReader) AddFlags(c *cobra.Command) {
 	o.AddServerFlags(c, "read the cluster's last reported status from the api-server at this URL")
 	c.Flags().StringVar(&o.cluster, "cluster", "", "name of the cluster, if --api-server has several")
@@ -64,6 +65,7 @@ type noCurrentReport struct{ error }
 
 func (e noCurrentReport) Unwrap() error { return e.error }
 
+// Connect prepares the client from the flags.
 func (o *APIReader) Connect(timeout time.Duration) (err error) {
 	if timeout <= 0 {
 		return cli.Usage("--timeout %s: must be positive", timeout)

@@ -52,6 +52,7 @@ type Viewer struct {
 // reporter returns the leader's report.
 type reporter func(context.Context) (model.Report, error)
 
+// AddFlags adds the flags of the connection, -o and, if watchable is set, --watch.
 func (v *Viewer) AddFlags(c *cobra.Command, watchable bool) {
 	v.Console.AddFlags(c)
 	v.Output.AddFlags(c)
@@ -77,6 +78,7 @@ func (v *Viewer) Show(c *cobra.Command, p Page) error {
 	})
 }
 
+// Draw writes the page once, in the format that -o selects.
 func (v *Viewer) Draw(w io.Writer, r model.Report, p Page) error {
 	if v.Form == cli.FormTable {
 		return p.Table(w, r, cli.RenderStyle(w))
