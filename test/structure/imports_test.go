@@ -26,7 +26,7 @@ const rd = "dbhooks/redis/internal/"
 // cmd is the parent folder of the command line's packages.
 const cmd = "cmd/agent/internal/"
 
-// folders is the table of docs/DESIGN.md, section 3: which folders of the module each one may
+// folders details the picture in docs/DESIGN.md, section 3: which folders each one may
 // import, besides the standard library. A row names only rows above it, so that imports point
 // downwards. Fakes are for tests: no row names them.
 var folders = []struct {
@@ -594,7 +594,7 @@ func TestFoldersImportDownwards(t *testing.T) {
 		seen[s.folder] = true
 		allowed, ok := may[s.folder]
 		if !ok {
-			t.Errorf("%s: %s is not in the table of imports: add it to imports_test.go and to docs/DESIGN.md, section 3", s.file, s.folder)
+			t.Errorf("%s: %s is not in the table of imports: add it to test/structure/imports_test.go", s.file, s.folder)
 			continue
 		}
 		for _, imported := range s.imports {
@@ -606,6 +606,22 @@ func TestFoldersImportDownwards(t *testing.T) {
 	for folder := range may {
 		if !seen[folder] {
 			t.Errorf("the table of imports names %s, which has no Go files", folder)
+		}
+	}
+}
+
+// The rest of internal consists of leaves, which any package may use without risking a cycle.
+func TestOnlyEnginesAndSandboxImportUpwardsFromInternal(t *testing.T) {
+	t.Parallel()
+	leaf := func(folder string) bool {
+		return folder == "model" || folder == "upgrade" || strings.HasPrefix(folder, "internal/") &&
+			!strings.HasPrefix(folder, "internal/engines/") && folder != "internal/sandbox"
+	}
+	for _, row := range folders {
+		for _, imported := range row.may {
+			if leaf(row.folder) && !leaf(imported) && imported != "demo/port" {
+				t.Errorf("%s may not import %s: see docs/DESIGN.md, section 3", row.folder, imported)
+			}
 		}
 	}
 }
