@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/state/internal/document"
 	"ferryman/model"
 )
 
@@ -110,4 +111,10 @@ func Decode(data []byte) (Command, error) {
 		return Command{}, fmt.Errorf("%w (%v)", ErrUnknownCommand, err)
 	}
 	return c, nil
+}
+
+// ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or
+// removed. The digest does not show that difference, because older agents do not see it.
+func ChangesBakeOnly(s model.State, next model.Accepted) bool {
+	return document.ChangesBakeOnly(s, next)
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/state/internal/members"
+	"ferryman/agent/state/internal/txn"
 	"ferryman/model"
 )
 
@@ -14,41 +16,41 @@ import (
 func (s *Store) Recover(node model.NodeID, by string, at time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next, _, err := transact(s.state, at, func(a *applier) error { return a.recover(node, by) })
+	next, _, err := txn.Run(s.state, at, func(tx *txn.Tx) error { return keepOnly(tx, node, by) })
 	if err == nil {
 		s.set(next)
 	}
 	return err
 }
 
-func (a *applier) recover(node model.NodeID, by string) error {
-	if a.s.Cluster == "" {
-		return refuse("the cluster has not been created yet")
+func keepOnly(tx *txn.Tx, node model.NodeID, by string) error {
+	if tx.State.Cluster == "" {
+		return txn.Refuse("the cluster has not been created yet")
 	}
-	a.event("cluster", model.EventClusterRecovered, node, 0, true,
+	tx.Event("cluster", model.EventClusterRecovered, node, 0, true,
 		"%s rebuilt the cluster from node %s alone with `ferryman recover`; changes that reached only "+
 			"the other nodes are lost",
-		by, a.name(node))
-	a.s.Format = Format // no other agent is left that could not read it
-	a.s.Recovered = &model.Recovery{At: a.at, By: by, Node: node}
-	for _, id := range slices.Sorted(maps.Keys(a.s.Members)) {
-		m := a.s.Members[id]
+		by, tx.Name(node))
+	tx.State.Format = Format // no other agent is left that could not read it
+	tx.State.Recovered = &model.Recovery{At: tx.At, By: by, Node: node}
+	for _, id := range slices.Sorted(maps.Keys(tx.State.Members)) {
+		m := tx.State.Members[id]
 		if id == node {
 			continue
 		}
 		if !m.Lost {
-			a.s.Recovered.Without = append(a.s.Recovered.Without,
+			tx.State.Recovered.Without = append(tx.State.Recovered.Without,
 				model.Former{Name: m.Name, Address: m.Address, Keys: m.AllKeys()})
 		}
-		if err := a.want(model.Transition{Node: id, Want: model.WantLeaving, Lost: true,
+		if err := members.SetWant(tx, model.Transition{Node: id, Want: model.WantLeaving, Lost: true,
 			Reason: "`ferryman recover` rebuilt the cluster without this node"}); err != nil {
 			return err
 		}
-		a.recordDeparture(m)
+		members.RecordDeparture(tx, m)
 	}
-	if m, ok := a.s.Members[node]; ok {
+	if m, ok := tx.State.Members[node]; ok {
 		m.Want, m.Maintenance, m.Lost, m.Why = model.WantActive, nil, false, ""
-		a.s.Members[node] = m
+		tx.State.Members[node] = m
 	}
 	return nil
 }

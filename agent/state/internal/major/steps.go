@@ -1,38 +1,39 @@
-package state
+package major
 
 import (
 	"slices"
 	"time"
 
+	"ferryman/agent/state/internal/txn"
 	"ferryman/model"
 )
 
 // maxLateAttempts is how often a replica may fail to be converted before it is cloned instead.
 const maxLateAttempts = 3
 
-// checkMajorStep allows a step of a major upgrade only at its point in the upgrade, and keeps other
+// CheckStep allows a step of a major upgrade only at its point in the upgrade, and keeps other
 // steps away from the databases that the upgrade holds.
-func (a *applier) checkMajorStep(st model.Step) error {
-	m, args := a.s.Major, st.Args.Major
+func CheckStep(tx *txn.Tx, st model.Step) error {
+	m, args := tx.State.Major, st.Args.Major
 	switch {
 	case m.Excludes(st):
-		return refuse("a major upgrade is in charge of the node's database")
+		return txn.Refuse("a major upgrade is in charge of the node's database")
 	case args == nil && st.Rule != model.RuleMajor:
 		return nil
 	case m == nil || st.Rule != model.RuleMajor:
-		return refuse("internal error: the operation does not belong to a major upgrade")
-	case args == nil && a.isOrdinaryStepDue(st):
+		return txn.Refuse("internal error: the operation does not belong to a major upgrade")
+	case args == nil && isOrdinaryStepDue(tx, st):
 		return nil
-	case args == nil || args.Upgrade != m.ID || st.Op.RunsBesideService() != (st.Service == "") || !a.isMajorStepDue(st):
-		return refuse("the major upgrade is in phase %s, and does not need this operation on the node", m.Phase)
+	case args == nil || args.Upgrade != m.ID || st.Op.RunsBesideService() != (st.Service == "") || !isStepDue(tx, st):
+		return txn.Refuse("the major upgrade is in phase %s, and does not need this operation on the node", m.Phase)
 	}
 	return nil
 }
 
 // isOrdinaryStepDue reports whether the upgrade may use st, whose operation is not one of its own.
-func (a *applier) isOrdinaryStepDue(st model.Step) bool {
-	m := a.s.Major
-	resumes := a.s.Frozen != nil && !m.BlocksWrites() && !m.Holds(st.Node)
+func isOrdinaryStepDue(tx *txn.Tx, st model.Step) bool {
+	m := tx.State.Major
+	resumes := tx.State.Frozen != nil && !m.BlocksWrites() && !m.Holds(st.Node)
 	switch st.Op {
 	case model.OpStage:
 		return true
@@ -46,9 +47,9 @@ func (a *applier) isOrdinaryStepDue(st model.Step) bool {
 	return false
 }
 
-func (a *applier) isMajorStepDue(st model.Step) bool {
-	m := a.s.Major
-	stage, source, primary := m.Nodes[st.Node], st.Node == m.Source, st.Node == a.s.Primary.Node
+func isStepDue(tx *txn.Tx, st model.Step) bool {
+	m := tx.State.Major
+	stage, source, primary := m.Nodes[st.Node], st.Node == m.Source, st.Node == tx.State.Primary.Node
 	committed := !m.Committed.IsZero() && !m.In(model.MajorUndoing, model.MajorUndone)
 	converting := m.In(model.MajorConverting) && m.Checkpoint != model.Place{}
 	switch st.Op {
@@ -104,10 +105,10 @@ var stageAfter = map[model.Op]model.MajorStage{
 	model.OpReservePromote: "",
 }
 
-// majorOutcome records the outcome of st, if it is a step of a major upgrade. Each change of phase
+// RecordOutcome records the outcome of st, if it is a step of a major upgrade. Each change of phase
 // cancels the steps that it makes pointless, so st still applies.
-func (a *applier) majorOutcome(st model.Step) {
-	m, result := a.s.Major, st.Outcome.Result
+func RecordOutcome(tx *txn.Tx, st model.Step) {
+	m, result := tx.State.Major, st.Outcome.Result
 	if st.Args.Major == nil {
 		if st.Rule == model.RuleMajor && st.Op == model.OpFence && st.Outcome.Done() && m.In(model.MajorUndoing) {
 			m.Undo.Done = st.Op
@@ -116,7 +117,7 @@ func (a *applier) majorOutcome(st model.Step) {
 	}
 	if !st.Outcome.Done() {
 		converts := slices.Contains([]model.Op{model.OpMajorHalt, model.OpMajorRelink, model.OpMajorActivate}, st.Op)
-		if converts && !m.Committed.IsZero() && st.Attempt >= maxLateAttempts && st.Node != a.s.Primary.Node {
+		if converts && !m.Committed.IsZero() && st.Attempt >= maxLateAttempts && st.Node != tx.State.Primary.Node {
 			m.Nodes[st.Node] = model.StageObsolete
 		}
 		return
@@ -133,18 +134,18 @@ func (a *applier) majorOutcome(st model.Step) {
 	}
 	switch st.Op {
 	case model.OpMajorRehearse:
-		m.Findings = put(m.Findings, st.Node, found)
+		m.Findings = txn.Put(m.Findings, st.Node, found)
 	case model.OpMajorPrepare:
-		a.prepared(st.Node, found)
+		recordPreparation(tx, st.Node, found)
 	case model.OpMajorFence:
 		m.Checkpoint, m.Nodes[st.Node] = result.Place(), model.StageHalted
 	case model.OpMajorConvert:
 		m.History = result.History
 	case model.OpMajorActivate, model.OpMajorReset, model.OpReservePromote:
-		a.s.Superseded = a.otherMembers(a.s.Superseded, st.Node)
+		tx.State.Superseded = tx.OtherMembers(tx.State.Superseded, st.Node)
 	case model.OpMajorAnalyze:
 		m.Analyzed = true
-		a.event("major", model.EventMajorFinished, st.Node, st.ID, false,
+		tx.Event("major", model.EventMajorFinished, st.Node, st.ID, false,
 			"the major upgrade to %s has finished, and all tables have statistics", m.To.Target.Version)
 	case model.OpReserveDrop:
 		m.Published = false
@@ -155,14 +156,15 @@ func (a *applier) majorOutcome(st model.Step) {
 	}
 }
 
-// prepared records a node's second findings. An approval covers only the risks that were known.
-func (a *applier) prepared(node model.NodeID, found model.MajorFindings) {
-	m := a.s.Major
+// recordPreparation records a node's second findings. An approval covers only the risks that were
+// known.
+func recordPreparation(tx *txn.Tx, node model.NodeID, found model.MajorFindings) {
+	m := tx.State.Major
 	known := m.Risks()
 	if slices.ContainsFunc(found.Risks, func(risk string) bool { return !slices.Contains(known, risk) }) {
 		m.Approved = time.Time{}
 	}
-	if m.Findings = put(m.Findings, node, found); len(found.Blockers) == 0 {
+	if m.Findings = txn.Put(m.Findings, node, found); len(found.Blockers) == 0 {
 		m.Nodes[node] = model.StagePrepared
 	}
 }

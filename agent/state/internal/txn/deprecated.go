@@ -1,11 +1,11 @@
-package state
+package txn
 
 //lint:file-ignore SA1019 This file maintains the deprecated fields.
 
 // fillDeprecated copies renamed fields to their former names.
-func (a *applier) fillDeprecated() {
-	a.s.History = a.s.Past
-	if f := a.s.Failover; f != nil {
+func (tx *Tx) fillDeprecated() {
+	tx.State.History = tx.State.Past
+	if f := tx.State.Failover; f != nil {
 		f.Fenced = f.Proof
 	}
 }

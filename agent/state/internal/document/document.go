@@ -1,0 +1,225 @@
+// Package document accepts or refuses a new desired state.
+package document
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"ferryman/agent/state/internal/backups"
+	"ferryman/agent/state/internal/rollout"
+	"ferryman/agent/state/internal/standby"
+	"ferryman/agent/state/internal/topology"
+	"ferryman/agent/state/internal/txn"
+	"ferryman/internal/engines/builtin"
+	"ferryman/model"
+)
+
+// Accept validates a desired state against the current one and puts it into effect.
+func Accept(tx *txn.Tx, n model.Accepted) error {
+	old, d := tx.State.Accepted, n.Document
+	switch {
+	case ChangesBakeOnly(tx.State, n):
+		changeBake(tx, n)
+		return nil
+	case old != nil && old.Digest == n.Digest:
+		return updateSignatures(tx, *old, n)
+	case d.Cluster != "" && d.Cluster != model.ClusterName(tx.State.Cluster) && d.Cluster != tx.State.Cluster:
+		return txn.Refuse("the desired state is for cluster %s, but this is cluster %s",
+			d.Cluster, model.ClusterName(tx.State.Cluster))
+	case !d.Expires.IsZero() && !tx.At.Before(d.Expires):
+		return txn.Refuse("the desired state expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))
+	}
+	if err := cmp.Or(checkSupported(tx, d), topology.CheckRoles(tx, d), checkGeneration(tx, d.Generation), checkChange(tx, d),
+		topology.CheckRoleReleases(tx, n), checkRunningReleases(tx, n)); err != nil {
+		return err
+	}
+	if d.Generation == 0 { // it gets the next number
+		n.Implicit, n.Document.Generation = true, tx.State.Desired(model.PartDatabase).Generation+1
+	}
+	n.At = tx.At
+	tx.State.Accepted, tx.State.Refused = &n, nil
+	if err := cmp.Or(standby.Accept(tx, old), backups.Accept(tx, old)); err != nil {
+		return err
+	}
+	tx.Event("document", model.EventDesiredAccepted, "", 0, false,
+		"generation %d of the desired state was accepted", n.Document.Generation)
+	if tx.State.Stale() && rollout.OpensAtOnce(tx) {
+		rollout.Open(tx)
+	}
+	return nil
+}
+
+// updateSignatures replaces the signatures of the current desired state, for example after the
+// signing keys were rotated.
+func updateSignatures(tx *txn.Tx, old, n model.Accepted) error {
+	if len(n.Envelope) == 0 || bytes.Equal(old.Envelope, n.Envelope) {
+		return txn.Refuse("this desired state is already in effect")
+	}
+	old.Envelope = n.Envelope
+	tx.State.Accepted, tx.State.Refused = &old, nil
+	tx.Event("document", model.EventDesiredSigned, "", 0, false,
+		"the signatures of the current desired state (generation %d) were updated", old.Document.Generation)
+	return nil
+}
+
+// checkRunningReleases protects the releases to which a failed rollout would roll back. A signed
+// desired state must list them, because a node that joins during the rollout installs only releases
+// that it can verify.
+func checkRunningReleases(tx *txn.Tx, n model.Accepted) error {
+	for _, part := range model.Parts {
+		running := tx.State.Complete[part]
+		if running.Release.Digest() == "" {
+			continue
+		}
+		key := model.ReleaseKey(tx.Engine(part), running.Target.Version)
+		switch r, listed := n.Document.Releases[key]; {
+		case !listed && len(n.Envelope) > 0:
+			return txn.Refuse("releases[%s] is missing; a signed desired state must also list the "+
+				"release that is running now, so that a failed rollout can be rolled back", key)
+		case listed && r.Digest() != running.Release.Digest():
+			return txn.Refuse("the digest of release %s differs from the one that was rolled out; "+
+				"a version's digest must not change", key)
+		}
+	}
+	return nil
+}
+
+// checkGeneration checks that the generation increases. It may be omitted until an explicit one has
+// been accepted, and the first explicit one may be any number.
+func checkGeneration(tx *txn.Tx, g uint64) error {
+	switch old := tx.State.Accepted; {
+	case old == nil || old.Implicit:
+	case g == 0:
+		return txn.Refuse("the desired state has no generation, but generation %d was accepted before; add generation: %d",
+			old.Document.Generation, old.Document.Generation+1)
+	case g < old.Document.Generation:
+		return txn.Refuse("desired state generation %d is older than the current generation, %d", g, old.Document.Generation)
+	case g == old.Document.Generation:
+		return txn.Refuse("desired state generation %d is already in effect with different content; "+
+			"increase the generation", g)
+	}
+	return nil
+}
+
+// checkChange returns an error if d may not replace the accepted desired state.
+func checkChange(tx *txn.Tx, d model.Document) error {
+	if tx.State.Accepted == nil {
+		return nil
+	}
+	old := tx.State.Accepted.Document
+	switch halves := d.Nodes*2 < old.Nodes && d.ConfirmShrink != d.Nodes; {
+	case old.Database.Engine != "" && d.Database.Engine != old.Database.Engine:
+		return txn.Refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
+	case old.Database.Version != "" && d.Database.Version == "" && tx.State.Topology == nil: // see checkRoles
+		return txn.Refuse("database.version is missing from the new desired state; the cluster currently uses %s",
+			old.Database.Version)
+	case old.Database.Durability != "" && d.Database.Durability == "":
+		return txn.Refuse("database.durability is missing from the new desired state, but is "+
+			"currently %s; keep that value, or set it to local for asynchronous replication",
+			old.Database.Durability)
+	case d.Database.RestartGeneration < old.Database.RestartGeneration:
+		return txn.Refuse("database.restartGeneration cannot decrease from %d to %d",
+			old.Database.RestartGeneration, d.Database.RestartGeneration)
+	case d.Agent.RestartGeneration < old.Agent.RestartGeneration:
+		return txn.Refuse("agent.restartGeneration cannot decrease from %d to %d",
+			old.Agent.RestartGeneration, d.Agent.RestartGeneration)
+	case halves && d.Generation == 0: // the minimal desired state cannot set confirmShrink
+		return txn.Refuse("nodes would drop from %d to %d, which is less than half; scale down to %d first",
+			old.Nodes, d.Nodes, (old.Nodes+1)/2)
+	case halves:
+		return txn.Refuse("nodes would drop from %d to %d, which is less than half; add confirmShrink: %d to confirm",
+			old.Nodes, d.Nodes, d.Nodes)
+	}
+	for key, r := range d.Releases {
+		if o, ok := old.Releases[key]; ok && o.Digest() != r.Digest() {
+			return txn.Refuse("the digest of release %s has changed, which is not allowed; to correct "+
+				"a mistyped digest, first publish generation %d with the running version "+
+				"and without release %s, then publish generation %d with the corrected release",
+				key, d.Generation, key, d.Generation+1)
+		}
+	}
+	return nil
+}
+
+// RecordRefusal records the most recently rejected desired state.
+func RecordRefusal(tx *txn.Tx, r model.Refusal) {
+	if old := tx.State.Refused; old != nil && old.Digest == r.Digest && old.Reason == r.Reason {
+		return
+	}
+	r.At = tx.At
+	tx.State.Refused = &r
+	tx.Event("document", model.EventDesiredRejected, "", 0, true,
+		"a desired state was rejected: %s", r.Reason)
+}
+
+// checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
+func checkSupported(tx *txn.Tx, d model.Document) error {
+	type setting struct {
+		name  string
+		set   bool
+		since uint32 // the first state format that has it
+	}
+	settings := []setting{
+		{"database.durability", d.Database.Durability != "", model.FormatKeys},
+		{"database.access", len(d.Database.Access) > 0, model.FormatKeys},
+		{"database.syncAcrossZones", d.Database.SyncAcrossZones, model.FormatOperations},
+		{"database.failover.failback", d.Database.Failover.Failback, model.FormatOperations},
+		{"nodeSettings", len(d.NodeSettings) > 0, model.FormatControls},
+		{"standby", d.Standby != nil, model.FormatControls},
+		{"backups", d.Backups != nil, model.FormatControls},
+		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, model.FormatControls},
+		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, model.FormatControls},
+		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", model.FormatOperations},
+		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap",
+			d.Backups.BootstrapTarget().IsExtended(), model.FormatOperations},
+		{"backups.second", d.Backups != nil && d.Backups.Second != nil, model.FormatOperations},
+		{"s3.instanceRole", d.Backups.UsesInstanceRole(), model.FormatOperations},
+		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
+		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},
+	}
+	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
+		spec := d.Database.Roles[role]
+		settings = append(settings, setting{"a key of database.roles[" + role + "] other than count",
+			spec != model.RoleSpec{Count: spec.Count}, model.FormatControls})
+	}
+	for _, key := range settings {
+		if key.set && tx.State.Format < key.since {
+			return txn.Refuse("%s is not supported by an older agent in this cluster; omit it, or upgrade all "+
+				"agents (`ferryman nodes` lists their versions), then publish the "+
+				"desired state again with a new generation", key.name)
+		}
+	}
+	if d.Database.Engine != "" {
+		return nil // the parser has checked the settings against the engine
+	}
+	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
+		m, _ := tx.State.Member(name)
+		for _, svc := range m.Services {
+			if d.NodeSettings[name].ApplyDelay > 0 && !builtin.Get(svc.Engine).ApplyDelay {
+				return txn.Refuse("nodeSettings[%s].applyDelay is supported only for %s, not for %s",
+					name, strings.Join(builtin.WithApplyDelay(), " and "), svc.Engine)
+			}
+		}
+	}
+	return nil
+}
+
+// ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or
+// removed.
+func ChangesBakeOnly(s model.State, next model.Accepted) bool {
+	old := s.Accepted
+	return s.Format >= model.FormatControls && old != nil && old.Digest == next.Digest &&
+		old.Document.Rollout.ZeroBake != next.Document.Rollout.ZeroBake
+}
+
+func changeBake(tx *txn.Tx, next model.Accepted) {
+	accepted := *tx.State.Accepted
+	accepted.Document.Rollout, accepted.Envelope = next.Document.Rollout, next.Envelope
+	tx.State.Accepted, tx.State.Refused = &accepted, nil
+	tx.Event("document", model.EventDesiredAccepted, "", 0, false, "the canary's observation time "+
+		"(rollout.bake) for generation %d is now %s",
+		accepted.Document.Generation, tx.State.Policy().Bake)
+}
