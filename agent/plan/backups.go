@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -52,7 +53,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 		discardLeftovers(c, p, sets[0])
 	}
 	sets = slices.DeleteFunc(sets, func(b *model.BackupSet) bool { return !b.Writable })
-	traits := c.BackupTraits()
+	traits := backupTraits(c)
 	switch {
 	case len(sets) == 0 || c.State.AwaitsBootstrap() || !hasDatabaseToBackUp(c):
 		return
@@ -62,7 +63,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 			"the manual's page on backups", c.Engine)
 		return
 	case !sets[0].Archiving:
-	case c.State.Standby != nil && !slices.ContainsFunc(c.BackupWorkers(), archivesAsStandby):
+	case c.State.Standby != nil && !slices.ContainsFunc(backupWorkers(c), archivesAsStandby):
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached a node")
 		return
 	case c.State.Standby == nil && c.PrimaryService().Launched.Parameters[model.ParameterArchive] == "":
@@ -115,13 +116,13 @@ func hasDatabaseToBackUp(c *facts.Cluster) bool {
 	case c.State.Standby != nil:
 		return c.State.Initialised && len(standbyNodes(c)) > 0
 	case c.SinglePrimary:
-		return c.PrimaryHealthy() && !c.Steps.IsBecomingWritable(c.State.Primary.Node)
+		return health.PrimaryHealthy(c) && !c.Steps.IsBecomingWritable(c.State.Primary.Node)
 	}
 	_, installed := c.State.Complete[model.PartDatabase]
 	return installed && c.State.Primary.Epoch == 0 && slices.ContainsFunc(c.Serving, facts.AllRunning)
 }
 
-func archivesAsStandby(w facts.BackupWorker) bool {
+func archivesAsStandby(w backupWorker) bool {
 	return w.Service.Launched.Parameters[model.ParameterArchive] == model.ArchiveAlways
 }
 
@@ -142,12 +143,12 @@ func (s backupSchedule) prepareIsDue() bool {
 // prepare runs on the primary, if there is one.
 func (s backupSchedule) prepare(p *proposal) {
 	c := s.c
-	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
+	workers := slices.DeleteFunc(s.healthyWorkers(), func(w backupWorker) bool {
 		return c.SinglePrimary && c.State.Standby == nil && !w.Primary
 	})
 	// A new primary must archive what its predecessor left, and has better things to do than to
 	// finish the work that it was given as a replica.
-	switch st := c.BackupStepOn(c.State.Primary.Node); {
+	switch st := backupStepOn(c, c.State.Primary.Node); {
 	case len(p.cancels) > 0: // the other repository has freed the lane for itself
 	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
 		p.close(c, st, model.StatusCancelled, "the node has become the primary")
@@ -174,19 +175,19 @@ func (s backupSchedule) fullIsDue() bool {
 }
 
 func (s backupSchedule) create(p *proposal) {
-	if s.traits.NotDuringUpgrade && s.c.RunsMixedVersions() {
+	if s.traits.NotDuringUpgrade && runsMixedVersions(s.c) {
 		p.wait("backup", "", "a backup is due, and will be taken once all database nodes run the same version again")
 		return
 	}
 	if !s.c.SinglePrimary && s.c.Steps.IsRunning(model.OpBackupCreate) {
 		return // all nodes take part in a backup, and in one at a time
 	}
-	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
+	workers := slices.DeleteFunc(s.healthyWorkers(), func(w backupWorker) bool {
 		return s.c.SinglePrimary && !w.Primary && (s.traits.PrimaryOnly || w.Settings.ApplyDelay > 0)
 	})
 	// The damage may be in the data of the node that took the backup.
 	if len(workers) > 1 && s.Create.Failures < 3 && slices.ContainsFunc(s.Damaged, func(id string) bool { return s.Catalog.Index(id) >= 0 }) {
-		workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return w.ID() == s.DamagedOn })
+		workers = slices.DeleteFunc(workers, func(w backupWorker) bool { return w.ID() == s.DamagedOn })
 	}
 	s.attempt(p, model.OpBackupCreate, model.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
 }
@@ -224,18 +225,18 @@ func (s backupSchedule) expiry() (args model.BackupArgs, due bool) {
 }
 
 // healthyWorkers returns the workers whose databases are healthy and are about to stay so.
-func (s backupSchedule) healthyWorkers() []facts.BackupWorker {
+func (s backupSchedule) healthyWorkers() []backupWorker {
 	c := s.c
-	workers := slices.DeleteFunc(c.BackupWorkers(), func(w facts.BackupWorker) bool {
+	workers := slices.DeleteFunc(backupWorkers(c), func(w backupWorker) bool {
 		_, requested := c.State.NodeRequests[w.ID()]
 		return requested
 	})
-	isDown := func(w facts.BackupWorker) bool { return w.Down != "" }
+	isDown := func(w backupWorker) bool { return w.Down != "" }
 	if c.State.Standby == nil {
 		return slices.DeleteFunc(workers, isDown)
 	}
 	following := standbyNodes(c)
-	workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool {
+	workers = slices.DeleteFunc(workers, func(w backupWorker) bool {
 		return s.Archiving && !archivesAsStandby(w) ||
 			!slices.ContainsFunc(following, func(n standbyNode) bool { return n.ID() == w.ID() })
 	})
@@ -255,7 +256,7 @@ func (s backupSchedule) retryDelay(op model.Op) time.Duration {
 }
 
 // attempt proposes op on one of workers, unless it is running or backing off.
-func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs, workers []facts.BackupWorker) {
+func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs, workers []backupWorker) {
 	c, earlier, task := s.c, s.Attempts(op), backupTasks[op].name+model.InRepository(s.Second)
 	if s.Second && op == model.OpBackupPrepare {
 		task = "the check of the second repository"
@@ -279,28 +280,28 @@ func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs,
 
 // idleWorkers returns the workers whose lanes are free. Both repositories are usually due at the
 // same time, which is no reason to load the primary.
-func (s backupSchedule) idleWorkers(workers []facts.BackupWorker, failures int) []facts.BackupWorker {
-	sparePrimary := failures < 2 && slices.ContainsFunc(workers, func(w facts.BackupWorker) bool {
-		st := s.c.BackupStepOn(w.ID())
+func (s backupSchedule) idleWorkers(workers []backupWorker, failures int) []backupWorker {
+	sparePrimary := failures < 2 && slices.ContainsFunc(workers, func(w backupWorker) bool {
+		st := backupStepOn(s.c, w.ID())
 		return !w.Primary && st != nil && st.OnSecond() != s.Second
 	})
-	return slices.DeleteFunc(slices.Clone(workers), func(w facts.BackupWorker) bool {
-		return s.c.BackupStepOn(w.ID()) != nil || w.Primary && sparePrimary
+	return slices.DeleteFunc(slices.Clone(workers), func(w backupWorker) bool {
+		return backupStepOn(s.c, w.ID()) != nil || w.Primary && sparePrimary
 	})
 }
 
 // chooseWorker returns the best worker that did not fail last. Every third attempt goes to the
 // worst, usually the primary, in case the fault lies with all replicas.
-func chooseWorker(workers []facts.BackupWorker, failures int, failed model.NodeID) facts.BackupWorker {
+func chooseWorker(workers []backupWorker, failures int, failed model.NodeID) backupWorker {
 	if last := workers[len(workers)-1]; failures%3 == 2 && last.ID() != failed {
 		return last
 	}
-	other := slices.IndexFunc(workers, func(w facts.BackupWorker) bool { return failures == 0 || w.ID() != failed })
+	other := slices.IndexFunc(workers, func(w backupWorker) bool { return failures == 0 || w.ID() != failed })
 	return workers[max(0, other)]
 }
 
 // backupStep returns the first attempt of op on a worker.
-func backupStep(c *facts.Cluster, op model.Op, w facts.BackupWorker, args model.BackupArgs) model.Step {
+func backupStep(c *facts.Cluster, op model.Op, w backupWorker, args model.BackupArgs) model.Step {
 	args.Service, args.Repository = w.Service.Slot, c.State.BackupSet(args.Second).Repository
 	st := model.Step{
 		Op: op, Node: w.ID(), Attempt: 1, Deadline: c.Policy.StepDeadline,
@@ -362,8 +363,8 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 
 // whyBackupsHoldRollout returns why backups or a restore keep a node update from beginning, or nil.
 func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *model.Wait {
-	switch traits := c.BackupTraits(); {
-	case c.State.Restore.Open() && !c.RestoredDatabaseIsStuck():
+	switch traits := backupTraits(c); {
+	case c.State.Restore.Open() && !health.RestoredDatabaseIsStuck(c):
 		return wait("restore", "", "the rollout is waiting: %s", operation.ExplainRestore(&c.State))
 	case cmp.Or(c.State.Backups, c.State.SecondBackups) == nil || r.Part != model.PartDatabase:
 	case upgradeNeedsBackup(c):

@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -16,7 +19,7 @@ import (
 // reportWritesLostByResuming reports what the primary n lacks as it becomes writable again: writes
 // that it was seen to make, and writes on replicas that cannot take over.
 func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	primary := c.PrimaryInstance()
+	primary := positions.PrimaryInstance(c)
 	kept, written := primary.Place(), c.View.Written
 	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && isBefore(c, kept, written.Place()) {
 		reportLoss(c, p, model.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
@@ -29,7 +32,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	for _, other := range c.Nodes {
 		in := c.ServiceOn(other).Instance
-		if !other.Primary && in.Role != model.RolePrimary && c.IsAhead(in, primary) {
+		if !other.Primary && in.Role != model.RolePrimary && positions.IsAhead(c, in, primary) {
 			reportReplicaAhead(c, p, model.Loss{Node: other.ID(), Held: in.Place(), Kept: kept}, n.ID(), c.Now)
 		}
 	}
@@ -67,7 +70,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 				continue
 			}
 			st := c.Steps.PromotionThatDiscarded(held, in.History)
-			if st != nil && !c.KeptAcknowledgedWrites(st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
+			if st != nil && !survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
 				loss := model.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}
@@ -86,7 +89,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 // reportLossDuringHold does not wait for the end of a freeze or pause, because a replica's agent
 // forgets its previous position when it restarts. During a role change managePrimary reports.
 func reportLossDuringHold(c *facts.Cluster, p *proposal) {
-	if c.SinglePrimary && c.State.Standby == nil && c.RoleChange() == "" && !c.State.Restore.BlocksWrites() {
+	if c.SinglePrimary && c.State.Standby == nil && health.RoleChange(c) == "" && !c.State.Restore.BlocksWrites() {
 		reportDiscardedWrites(c, p)
 	}
 }

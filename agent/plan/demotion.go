@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -14,11 +16,11 @@ import (
 // isDemoting reports whether the demotion of the cluster can proceed. It then excludes the
 // other rules, which would make the primary writable again.
 func isDemoting(c *facts.Cluster) bool {
-	if !c.State.WantsDemotion() || operation.Conflict(c.Operations(), operation.Moves[model.MoveDemoteCluster]) != nil {
+	if !c.State.WantsDemotion() || operation.Conflict(health.Operations(c), operation.Moves[model.MoveDemoteCluster]) != nil {
 		return false
 	}
 	if final, fenced := c.State.DemotionProof(c.Now); fenced {
-		return !c.AnyReplicaAheadOf(final) // a kill may have cut the shutdown short
+		return !positions.AnyReplicaAheadOf(c, final) // a kill may have cut the shutdown short
 	}
 	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
 	// So is one that crashed during the fence, because only a clean shutdown gives a final
@@ -50,7 +52,7 @@ const repositoryCheckValid = time.Minute
 // demotionAwaitsRepository reports whether the primary has yet to show that it can archive. Without
 // its last WAL in the repository, neither site could be made writable.
 func demotionAwaitsRepository(c *facts.Cluster) bool {
-	if !c.State.WantsDemotion() || c.State.Backups == nil || c.BackupTraits() == nil ||
+	if !c.State.WantsDemotion() || c.State.Backups == nil || backupTraits(c) == nil ||
 		c.PrimaryService().Launched.Parameters[model.ParameterArchive] == "" {
 		return false
 	}

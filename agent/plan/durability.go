@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -16,12 +18,12 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !n.View.Reachable || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return
 	}
-	setting := c.SyncSetting(model.Database.Confirms)
+	setting := replication.SyncSetting(c, model.Database.Confirms)
 	if setting == nil {
 		return
 	}
 	db := c.State.Accepted.Document.Database
-	current, wanted, available := in.SyncReplicas, db.Confirms(), c.ConfirmingReplicas()
+	current, wanted, available := in.SyncReplicas, db.Confirms(), replication.ConfirmingReplicas(c)
 	switch {
 	case !svc.Traits.Can(model.OpSync):
 		p.wait("durability", n.ID(), "database.durability is %s, but the %s engine does not support synchronous "+
@@ -31,11 +33,11 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		lowerUnobservedDurability(c, p, setting)
 		return
 	case db.Durability == model.DurabilityPreferred:
-		setting.Replicas = min(wanted, available, max(current, c.CaughtUpReplicas()))
+		setting.Replicas = min(wanted, available, max(current, replication.CaughtUpReplicas(c)))
 	}
 	if current != setting.Replicas || current > 0 && in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of) {
 		restarting := firstNode(c.Serving, func(o upgrade.Node) bool {
-			return !o.Primary && o.Settings.Synchronous() && (o.Carried || c.RequestBegun(o.ID()))
+			return !o.Primary && o.Settings.Synchronous() && (o.Carried || health.RequestBegun(c, o.ID()))
 		})
 		if restarting != nil && available < setting.Replicas {
 			p.wait("durability", n.ID(), "database.durability will take effect when the restart of %s is "+
@@ -70,7 +72,7 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func lowerUnobservedDurability(c *facts.Cluster, p *proposal, setting *model.Sync) {
 	primary := c.State.Primary
 	if c.State.Accepted.Document.Database.Durability == model.DurabilityPreferred {
-		setting.Replicas = min(setting.Replicas, c.ConfirmingReplicas())
+		setting.Replicas = min(setting.Replicas, replication.ConfirmingReplicas(c))
 	}
 	current := max(primary.SyncReplicas, c.Steps.LastSyncCount())
 	// A step lowers the committed count even if it then fails.
@@ -98,7 +100,7 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	changing := c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Node == n.ID() && (st.Op == model.OpSync || st.Op == model.OpConfigure)
 	})
-	if in.SyncReplicas < committed || !changing && c.CaughtUpReplicas() >= in.SyncReplicas {
+	if in.SyncReplicas < committed || !changing && replication.CaughtUpReplicas(c) >= in.SyncReplicas {
 		commitSync(c, p, in.SyncReplicas, nil)
 	}
 }
@@ -107,7 +109,7 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // member is left out only once enough others have every write that it may have confirmed.
 func commitSyncSet(c *facts.Cluster, p *proposal) {
 	s, in := &c.State, c.PrimaryService().Instance
-	if !c.PrimaryHealthy() || in.SyncReplicas == 0 || s.Format < model.FormatControls {
+	if !health.PrimaryHealthy(c) || in.SyncReplicas == 0 || s.Format < model.FormatControls {
 		return
 	}
 	managed := s.Accepted != nil && s.Accepted.Document.Database.Durability != "" && in.SyncOf != nil
@@ -124,7 +126,7 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 			p.wait("durability", n.ID(), "%s may act as a synchronous replica despite its nodeSettings, because "+
 				"Ferryman chooses the synchronous replicas only if database.durability is set", n.Name())
 		case counted:
-		case slices.Contains(s.Asynchronous, n.ID()) || c.CaughtUpReplicas() >= in.SyncReplicas:
+		case slices.Contains(s.Asynchronous, n.ID()) || replication.CaughtUpReplicas(c) >= in.SyncReplicas:
 			excluded = append(excluded, n.ID())
 		}
 	}

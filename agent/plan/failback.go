@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -24,11 +26,11 @@ func failBack(c *facts.Cluster, p *proposal) {
 	isPreferred := func(n upgrade.Node) bool {
 		return n.Settings.Promotable() && n.Settings.FailoverPriority > s.Settings(s.Primary.Node).FailoverPriority
 	}
-	if s.Accepted == nil || !s.Accepted.Document.Database.Failover.Failback || !c.PrimaryHealthy() ||
+	if s.Accepted == nil || !s.Accepted.Document.Database.Failover.Failback || !health.PrimaryHealthy(c) ||
 		!slices.ContainsFunc(c.Serving, isPreferred) {
 		return
 	}
-	to, why, ok := c.LosslessSuccessor(c.PrimaryService().Selected)
+	to, why, ok := successor.BestLossless(c, c.PrimaryService().Selected)
 	switch postponed := whyFailbackPostponed(c); {
 	case postponed != "":
 		why = postponed + "; to switch over now, run `ferryman switchover`"

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
@@ -20,14 +21,14 @@ type failover struct {
 	*model.Failover
 	c        *facts.Cluster
 	fences   steplog.Attempts
-	election facts.Election // has no answers until the fence is committed
+	election survey.Election // has no answers until the fence is committed
 	verdict  election.Verdict
 }
 
 // runFailover advances the failover in progress. Its phase is never stored: each case derives one
 // from the replicated state and the leader's view.
 func runFailover(c *facts.Cluster, p *proposal) {
-	f := failover{Failover: c.State.Failover, c: c, election: c.Election()}
+	f := failover{Failover: c.State.Failover, c: c, election: survey.New(c)}
 	f.verdict = f.election.Verdict()
 	f.fences = c.Steps.Attempts(f.From, f.Slot, model.OpFence, f.FirstStep)
 	fenced := f.Proof != ""

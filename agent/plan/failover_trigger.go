@@ -2,6 +2,8 @@ package plan
 
 import (
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -12,19 +14,19 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked 
 	if !c.LeaseEnforced() || !c.AutomaticFailover() || len(c.State.Holders()) == 0 {
 		return "", nil
 	}
-	if failure = c.LeaseExpiry(); failure == "" {
+	if failure = health.LeaseExpiry(c); failure == "" {
 		// A switchover, a restore or a stray primary keeps the primary read-only on purpose.
 		sw := c.State.Switchover
 		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().Instance.Running)
-		_, stray := c.StrayPrimary()
+		_, stray := health.StrayPrimary(c)
 		if !n.View.Reachable || switching || stray || c.State.Restore.In(model.RestoreFencing) || majorMayRestorePrimary(c) {
 			return "", nil
 		}
-		if failure = c.PrimaryFailure(n); failure == "" {
+		if failure = health.PrimaryFailure(c, n); failure == "" {
 			return "", nil
 		}
 		// A failover kills the primary, so while it has its lease there must be a replacement.
-		if why := c.WhyNoFailoverCandidate(); why != "" {
+		if why := survey.WhyNoFailoverCandidate(c); why != "" {
 			return "", wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
 				"promoted safely: %s; fix the primary, or accept possible data loss: stop it and run "+
 				"`ferryman failover NODE --primary-is-dead`",

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 )
 
@@ -37,7 +38,7 @@ func holdOwner(h *model.Hold) string {
 // running one accept writes. A database that an operator stopped stays down.
 func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	n, ok := c.Node(c.State.Primary.Node)
-	if !ok || !n.View.Reachable || c.RoleChange() != "" || c.State.Format < model.FormatControls {
+	if !ok || !n.View.Reachable || health.RoleChange(c) != "" || c.State.Format < model.FormatControls {
 		return
 	}
 	if c.LeaseEnforced() {
@@ -91,7 +92,7 @@ func claimPrimary(c *facts.Cluster, p *proposal) {
 	unfence := c.Steps.LastSuccess(primary.Node, primary.Slot, model.OpUnfence)
 	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch &&
 		(primary.History != "" || unfence != nil && unfence.Args.Epoch == primary.Epoch)
-	if unclaimed && c.PrimaryReachable() && c.RoleChange() == "" && !c.Steps.PromotedInEpoch() {
+	if unclaimed && c.PrimaryReachable() && health.RoleChange(c) == "" && !c.Steps.PromotedInEpoch() {
 		p.attempt(c, onPrimary(c, model.OpPromote), 0)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -62,7 +64,7 @@ func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Le
 	}
 	if next.Length != current.Length {
 		next.Longest = max(current.Longest, next.Length)
-	} else if current.Longest > current.Length && c.LeaseLengthStableFor() >= current.Over() {
+	} else if current.Longest > current.Length && health.LeaseLengthStableFor(c) >= current.Over() {
 		next.Longest = current.Length // every longer grant has expired
 	}
 	if next != current {
@@ -104,9 +106,9 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 	if c.State.Switchover != nil {
 		return
 	}
-	to, why, ok := c.LosslessSuccessor(c.PrimaryService().Selected)
+	to, why, ok := successor.BestLossless(c, c.PrimaryService().Selected)
 	name, activity := almostReadyCandidate(c)
-	if ok && c.NeedsOldPrimaryToCommit(to.ID()) { // no agent would start it again
+	if ok && successor.NeedsOldPrimaryToCommit(c, to.ID()) { // no agent would start it again
 		ok, name, why = false, "", "commits would block without "+n.Name()+" as a synchronous replica"
 	}
 	switch {

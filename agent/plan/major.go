@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -99,7 +100,7 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 			r.To.Target.Version)
 	case !gate.Open():
 		p.wait(gate.Code, "", "%s", gate.Reason)
-	case m != nil && !m.Fenced.IsZero() && !c.PrimaryHealthy(): // hooks need m to see the downtime end
+	case m != nil && !m.Fenced.IsZero() && !health.PrimaryHealthy(c): // hooks need m to see the downtime end
 		p.wait("major-upgrade", c.State.Primary.Node, "the major upgrade to %s will begin once the primary accepts "+
 			"writes", r.To.Target.Version)
 	case len(c.Updates()) == 0:
@@ -208,7 +209,7 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 			p.wait("major-upgrade", n.ID(), "the major upgrade has yet to deal with the data on %s, which is "+
 				"unreachable%s", n.Name(), n.Remedy())
 		}
-	case stage == model.StageReverting && !m.Holds(n.ID()) && c.RoleChange() != "": // it would occupy the lane
+	case stage == model.StageReverting && !m.Holds(n.ID()) && health.RoleChange(c) != "": // it would occupy the lane
 	case stage == model.StageReverting:
 		attempt(model.OpMajorRevert, m.To)
 	case stage == model.StageConverted:
@@ -235,7 +236,7 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 // that began in the downtime would otherwise leave them down, and synchronous commits blocked.
 func (m major) resumeInFreeze(p *proposal) {
 	c := m.c
-	if c.State.Frozen == nil || m.Fenced.IsZero() || c.RoleChange() != "" {
+	if c.State.Frozen == nil || m.Fenced.IsZero() || health.RoleChange(c) != "" {
 		return
 	}
 	for _, n := range c.Serving {

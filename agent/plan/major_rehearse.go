@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -156,7 +157,7 @@ func (m major) awaitApproval(p *proposal) {
 // awaitsBackup reports whether the backup that the approval has requested is possible and
 // outstanding.
 func (m major) awaitsBackup(b *model.BackupSet) bool {
-	if b == nil || !b.Writable || !isRequested(b.Create) || b.Create.Began.After(m.Approved) || m.c.BackupTraits() == nil {
+	if b == nil || !b.Writable || !isRequested(b.Create) || b.Create.Began.After(m.Approved) || backupTraits(m.c) == nil {
 		return false
 	}
 	// If this rollout is also the one that turns archiving on, no backup is possible before it.
@@ -174,7 +175,7 @@ func (m major) takenBack() int {
 // reports that the reason is likely to pass without any database being touched.
 func (m major) whyNotReady() (why string, brief bool) {
 	c := m.c
-	if op := operation.Conflict(c.Operations(), operation.MajorFence); op != nil {
+	if op := operation.Conflict(health.Operations(c), operation.MajorFence); op != nil {
 		return op.Explain(&c.State), false
 	}
 	for _, n := range c.Nodes {
@@ -197,7 +198,7 @@ func (m major) whyNotReady() (why string, brief bool) {
 			why = "the agent on " + n.Name() + " has not caught up with the Raft log"
 		}
 	}
-	if why == "" && (!c.PrimaryHealthy() || c.State.Stale()) {
+	if why == "" && (!health.PrimaryHealthy(c) || c.State.Stale()) {
 		return "the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending", false
 	}
 	return why, true

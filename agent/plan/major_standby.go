@@ -2,6 +2,7 @@ package plan
 
 import (
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -39,7 +40,7 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 	switch {
 	case c.State.Frozen != nil:
 		return "the cluster is not frozen"
-	case c.State.Standby == nil && !c.PrimaryHealthy():
+	case c.State.Standby == nil && !health.PrimaryHealthy(c):
 		return "the primary accepts writes"
 	case c.State.Standby == nil:
 		return ""

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -24,7 +25,7 @@ func (m major) keepReserve(p *proposal, n upgrade.Node) {
 	case !n.View.Reachable || n.Member.Want != model.WantActive:
 	case m.Nodes[n.ID()] == model.StageHalted:
 		// It needs the slots that the primary creates, unless an undo is to do without the primary.
-		if c.PrimaryHealthy() || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
+		if health.PrimaryHealthy(c) || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
 			p.attempt(c, m.step(model.OpReserveFollow, n.ID(), m.From), m.FirstStep)
 		}
 	case svc.Up() || svc.Instance.Reason == model.NotObserved || c.State.Frozen != nil:
@@ -53,7 +54,7 @@ func (m major) watchReserve(p *proposal) {
 		}
 		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major%s` makes the "+
 			"reserve %s the primary", m.To.Target.Version, consent, c.Name(m.Reserve))
-	case m.In(model.MajorReversible) && c.RoleChange() == "":
+	case m.In(model.MajorReversible) && health.RoleChange(c) == "":
 		p.wait("reserve", m.Reserve, "%s stays on %s as the reserve; once the upgrade has proven itself, make it a "+
 			"replica again with `ferryman rollout release-reserve`", c.Name(m.Reserve), m.From.Target.Version)
 	}
@@ -64,7 +65,7 @@ func (m major) watchReserve(p *proposal) {
 func (m major) primaryIsStranded() bool {
 	c := m.c
 	primary, _ := c.Node(c.State.Primary.Node)
-	return !c.PrimaryHealthy() && max(c.PrimaryUnhealthyFor(), c.UnreachableFor(primary)) >= facts.StallAfter
+	return !health.PrimaryHealthy(c) && max(health.PrimaryUnhealthyFor(c), c.UnreachableFor(primary)) >= facts.StallAfter
 }
 
 // undoPatience is how long an undo waits for a reserve or a primary that is unavailable, so that it
@@ -83,7 +84,7 @@ func (m major) checkUndo(p *proposal) {
 		action = operation.MajorUndoAlone
 	}
 	var obstacle string
-	switch op := operation.Conflict(c.Operations(), action); {
+	switch op := operation.Conflict(health.Operations(c), action); {
 	case !reserve.View.Reachable || m.Nodes[m.Reserve] != model.StageReserve || !m.reserveService().Instance.Running:
 		obstacle = "the reserve " + reserve.Name() + " is not running"
 	case !reserve.Settings.Promotable():
@@ -95,7 +96,7 @@ func (m major) checkUndo(p *proposal) {
 	case !alone && !c.PrimaryReachable():
 		obstacle = "the primary " + c.PrimaryName() + " is unreachable; if it is lost, run `ferryman failover " +
 			"--primary-is-dead`"
-	case !alone && !c.PrimaryHealthy():
+	case !alone && !health.PrimaryHealthy(c):
 		obstacle = "the primary " + c.PrimaryName() + " is not healthy"
 	case !alone && m.whyUndoWouldBlockCommits() != "":
 		obstacle = m.whyUndoWouldBlockCommits()
@@ -125,7 +126,7 @@ func (m major) checkUndo(p *proposal) {
 func (m major) isPrimaryHopeless(check model.Step) bool {
 	c, f := m.c, m.c.State.Failover
 	// A version that starts nowhere has a new primary after each failover.
-	waited := !c.PrimaryHealthy() && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
+	waited := !health.PrimaryHealthy(c) && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
 	return (m.primaryIsStranded() || waited) && (c.PrimaryReachable() || c.State.FencedByFailover()) &&
 		(f == nil || c.Elapsed(f.Began) >= facts.ReportGrace)
 }

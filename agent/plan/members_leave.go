@@ -5,6 +5,10 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -18,10 +22,10 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc model.ServiceStatus) bool {
 		return !svc.Unit.Active
 	})
-	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.WhyCopyNeeded(n); {
+	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), replication.WhyCopyNeeded(c, n); {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
-	case c.SinglePrimary && c.HasOnlyDatabase(n):
+	case c.SinglePrimary && health.HasOnlyDatabase(c, n):
 		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
 			"no primary yet; keep it running until another node has cloned it", n.Name())
 	case n.Leader:
@@ -46,11 +50,11 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
 // steps that the rule has proposed for other leaving nodes.
 func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []model.Step) string {
-	allNeeded := c.WhyAllCopiesNeeded()
-	switch needed := cmp.Or(c.WhyLastReplica(n), whyPlacedNodeStays(c, n)); {
+	allNeeded := replication.WhyAllCopiesNeeded(c)
+	switch needed := cmp.Or(replication.WhyLastReplica(c, n), whyPlacedNodeStays(c, n)); {
 	case allNeeded != "" && !n.Member.Lost:
 		return allNeeded
-	case c.IsAheadOfPrimary(n):
+	case positions.IsAheadOfPrimary(c, n):
 		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
 			"the removal continues once the primary has those data"
 	case gone:
@@ -123,9 +127,9 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	switch to, why, ok := c.LosslessSuccessor(c.State.Desired(model.PartDatabase).Target); {
-	case c.RoleChange() != "":
-	case c.PrimaryHealthy() && c.Steps.FencesInEpoch(0) >= facts.MaxAttempts: // each interrupts writes
+	switch to, why, ok := successor.BestLossless(c, c.State.Desired(model.PartDatabase).Target); {
+	case health.RoleChange(c) != "":
+	case health.PrimaryHealthy(c) && c.Steps.FencesInEpoch(0) >= facts.MaxAttempts: // each interrupts writes
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave, because %d switchovers were aborted; "+
 			"fix the cause that `ferryman events` shows, then run `ferryman switchover`", n.Name(), facts.MaxAttempts)
 	case ok:

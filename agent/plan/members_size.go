@@ -7,6 +7,10 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
@@ -31,7 +35,7 @@ func resize(c *facts.Cluster, p *proposal) {
 	}
 	hosts, nodes := c.Serving, census{}
 	if c.HasRoles() {
-		hosts, nodes.roles = c.Hosts(), nextTopology(c).missing
+		hosts, nodes.roles = topology.Hosts(c), nextTopology(c).missing
 	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.State.Major.IsReserve(n.ID()) }); reserve != nil {
 		hosts = append(slices.Clone(hosts), *reserve)
 	}
@@ -50,7 +54,7 @@ func resize(c *facts.Cluster, p *proposal) {
 
 	// A host is removed only after the topology has stopped using it, or others run its services.
 	replaced := firstNode(nodes.replaceable, func(n upgrade.Node) bool {
-		return !c.IsInTopology(n) && (c.HasRoles() || c.UncoveredService(n, nodes.live) == "")
+		return !topology.IsInTopology(c, n) && (c.HasRoles() || topology.UncoveredService(c, n, nodes.live) == "")
 	})
 	want := c.State.Accepted.Document.Nodes
 	switch more := want + len(nodes.replaceable); {
@@ -59,14 +63,14 @@ func resize(c *facts.Cluster, p *proposal) {
 	case replaced != nil:
 		removeDeadNode(c, p, *replaced, nodes.live)
 	case len(nodes.replaceable) > 0 && c.HasRoles():
-		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, c.MayOfferSpares) {
+		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, func(n upgrade.Node) bool { return topology.MayOfferSpares(c, n) }) {
 			grow(c, p, more, nodes)
 		}
 	case len(nodes.replaceable) > 0: // new hosts may run other services; the surplus leaves later
 		n := nodes.replaceable[0]
 		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
 			"taken over its service %s; add a node that runs this service, or run "+
-			"`ferryman leave %[1]s`", n.Name(), c.UncoveredService(n, nodes.live))
+			"`ferryman leave %[1]s`", n.Name(), topology.UncoveredService(c, n, nodes.live))
 		if len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}
@@ -86,11 +90,11 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
 			"replaced until another node is the primary: bring the host back, or make sure that it is down "+
 			"and run `ferryman failover --primary-is-dead`", n.Name(), away)
-	case c.HasOnlyDatabase(n):
+	case health.HasOnlyDatabase(c, n):
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
 			"bring that host back",
 			n.Name(), away)
-	case c.IsConnected(n) && c.PrimaryReachable():
+	case replication.IsConnected(c, n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
 			"replicating from the primary; restart the agent on that host", n.Name(), away)
 	}
@@ -114,14 +118,14 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
 	// A primary that keeps crashing may need a rollout, which may need the dead node to be gone.
 	primary := c.PrimaryService()
-	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
+	restarts, _ := health.CrashLoop(c, c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
 	last := c.ServiceOn(dead).Instance
-	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || c.IsAhead(last, primary.Instance))
+	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || positions.IsAhead(c, last, primary.Instance))
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
 	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
-	allNeeded, needed := c.WhyAllCopiesNeeded(), c.WhyCopyNeeded(dead)
-	switch ungrouped := c.UnknownGroup(dead, live); {
+	allNeeded, needed := replication.WhyAllCopiesNeeded(c), replication.WhyCopyNeeded(c, dead)
+	switch ungrouped := topology.UnknownGroup(c, dead, live); {
 	case allNeeded != "":
 		return allNeeded
 	case c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind):
@@ -163,8 +167,8 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	case newcomer != nil && c.State.HostRequest == nil:
 		postpone(newcomer.ID(), "%s has just joined; publish a higher number of nodes before %s to keep it, or "+
 			"run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
-	case len(c.Updates()) > 0 || c.RoleChange() != "":
-		postpone("", "a %s is in progress", cmp.Or(c.RoleChange(), "node update"))
+	case len(c.Updates()) > 0 || health.RoleChange(c) != "":
+		postpone("", "a %s is in progress", cmp.Or(health.RoleChange(c), "node update"))
 	case down != nil:
 		postpone(down.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", down.Name(), down.Down)
 	case serverChooses && staying != nil:
@@ -175,7 +179,7 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 		requestHosts(c, p, model.Args{Total: len(live) - 1})
 	default:
 		surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
-		if _, why := c.Importance(surplus); why != "" {
+		if _, why := topology.ImportanceOf(c, surplus); why != "" {
 			postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
 			return
 		}
@@ -188,7 +192,7 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 // leader, and joined last.
 func compareForRemoval(c *facts.Cluster, a, b upgrade.Node) int {
 	weight := func(n upgrade.Node) []int {
-		importance, _ := c.Importance(n)
+		importance, _ := topology.ImportanceOf(c, n)
 		return []int{int(importance), layout.Number(n.Primary), layout.Number(n.Leader)}
 	}
 	return cmp.Or(slices.Compare(weight(a), weight(b)),

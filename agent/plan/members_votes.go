@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -77,7 +78,7 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 // primary read-only. It moves by a vote, a transfer of leadership and a demotion.
 func isOnlyVoteFor(c *facts.Cluster, s seats, nodes []upgrade.Node) bool {
 	self, _ := c.Node(c.View.Self)
-	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && c.PrimaryHealthy() &&
+	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && health.PrimaryHealthy(c) &&
 		self.Member.Want == model.WantActive && // a second voter that stops would cost the quorum
 		slices.ContainsFunc(nodes, func(n upgrade.Node) bool { return n.Primary && n.Member.Want == model.WantActive })
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
@@ -29,7 +30,7 @@ func Next(s model.State, v model.View, now time.Time) model.Decision {
 	}
 	c := facts.New(s, hideSuperseded(s, v), now)
 	a := newAdmission(c)
-	active := c.Operations() | operation.Demotion.If(isDemoting(c))
+	active := health.Operations(c) | operation.Demotion.If(isDemoting(c))
 	for _, r := range rules {
 		if r.during != always && r.during&active == 0 || operation.Conflict(active, r.action) != nil {
 			continue

@@ -6,6 +6,10 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -63,7 +67,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeR
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
-		case r.Kind == model.RequestRestartNode && c.UnreadableBy(svc.Selected.Version, n.ID(), unit.Slot) != "":
+		case r.Kind == model.RequestRestartNode && positions.UnreadableBy(c, svc.Selected.Version, n.ID(), unit.Slot) != "":
 			p.wait(r.Command(), n.ID(), "%s will be started once its data have been re-cloned", n.Name())
 		case unit.Primary:
 			switchOverForRestart(c, p, unit, r)
@@ -94,9 +98,9 @@ func requestUnits(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) (uni
 func isBackInService(c *facts.Cluster, n upgrade.Node, last *model.Step) bool {
 	stale := last.Op == model.OpStop && n.View.HealthySince.Before(last.Since)
 	// The next request would be refused if the primary did not count this replica yet.
-	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !c.IsConnected(n) &&
+	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !replication.IsConnected(c, n) &&
 		c.Now.Sub(n.View.HealthySince) < facts.ReportGrace
-	return n.Down == "" && !last.Open() && !stale && !uncounted && c.RoleChange() == ""
+	return n.Down == "" && !last.Open() && !stale && !uncounted && health.RoleChange(c) == ""
 }
 
 // requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts
@@ -118,7 +122,7 @@ func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r model
 		endRequest(p, n.ID(), "the switchover was aborted; see `ferryman events`")
 		return
 	}
-	to, _ := c.SwitchoverCandidate("")
+	to, _ := successor.ForRequest(c, "")
 	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to, By: r.By + ", to restart " + n.Name()})
 }
 

@@ -6,6 +6,8 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -39,8 +41,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 		return "a rollout is updating " + n.Name()
 	case facts.NothingInstalled(n):
 		return "the database has not been installed on " + n.Name() + " yet"
-	case c.RoleChange() != "":
-		return "a " + c.RoleChange() + " is in progress"
+	case health.RoleChange(c) != "":
+		return "a " + health.RoleChange(c) + " is in progress"
 	case c.SinglePrimary && c.State.Primary.Epoch == 0:
 		return "there is no primary yet"
 	case reinit && n.Primary:
@@ -64,7 +66,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 	if why := whyCannotRestart(c, svc, model.Release{}); why != "" {
 		return "the database on " + n.Name() + " could not be started again: " + why
 	}
-	if _, why := c.SwitchoverCandidate(""); n.Primary && why != "" {
+	if _, why := successor.ForRequest(c, ""); n.Primary && why != "" {
 		return n.Name() + " is the primary, and no replica can replace it: " + why
 	}
 	if gate := disruption.New(c).Admit(n.ID(), n.Slot, disruption.Request); gate.Code != "min-healthy" {
@@ -79,7 +81,7 @@ func awaitNodeRequests(c *facts.Cluster) *model.Wait {
 	for _, n := range c.Nodes {
 		r, ok := c.State.NodeRequests[n.ID()]
 		ready := func(unit upgrade.Node) bool { return requestObstacle(c, unit, r.Kind) == "" }
-		if ok && (c.RequestBegun(n.ID()) || slices.ContainsFunc(requestUnits(c, n, r.Kind), ready)) {
+		if ok && (health.RequestBegun(c, n.ID()) || slices.ContainsFunc(requestUnits(c, n, r.Kind), ready)) {
 			return wait("node-request", n.ID(), "the rollout is waiting for the %s of %s", r.Command(), n.Name())
 		}
 	}

@@ -2,6 +2,8 @@ package plan
 
 import (
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -52,10 +54,10 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, svc := c.State.Primary, c.PrimaryService()
 	if c.LeaseEnforced() || !n.View.Reachable || svc.Instance.Writable || len(c.State.Holders()) == 0 ||
-		c.IsUpdateRunning(n) {
+		health.IsUpdateRunning(c, n) {
 		return
 	}
-	restarts, _ := c.CrashLoop(primary.Node, svc)
+	restarts, _ := health.CrashLoop(c, primary.Node, svc)
 	if len(c.Steps.FailedPromotions()) >= facts.MaxAttempts || !svc.Up() && restarts >= facts.MaxAttempts {
 		p.wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual; fix it, or "+
 			"accept possible data loss with `ferryman failover NODE --primary-is-dead`", c.PrimaryName())
@@ -64,7 +66,7 @@ func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 
 // awaitStrayFence returns a wait if a replica that was promoted by hand has yet to be fenced.
 func awaitStrayFence(c *facts.Cluster) *model.Wait {
-	stray, found := c.StrayPrimary()
+	stray, found := health.StrayPrimary(c)
 	if !found {
 		return nil
 	}
@@ -76,7 +78,7 @@ func awaitStrayFence(c *facts.Cluster) *model.Wait {
 // one that its engine cannot fence.
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 	for n, svc := range facts.Services(c.Nodes) {
-		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) ||
+		if n.Primary || !n.View.Reachable || health.WasFencedBySwitchover(c, n.ID()) ||
 			!svc.Instance.Writable || svc.Traits.Primaries != 1 {
 			continue
 		}
@@ -114,13 +116,13 @@ func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	report := func(outlook string) {
 		p.wait("refuses-writes", n.ID(), "the primary %s is rejecting writes (%s); %s", n.Name(), cause, outlook)
 	}
-	switch to, why, ok := c.Successor(svc.Selected); {
+	switch to, why, ok := successor.Best(c, svc.Selected); {
 	case !ok:
 		report("fix the cause, because no replica can replace it: " + why)
 	case !c.LeaseEnforced() || !c.AutomaticFailover():
 		report("failover is manual, so fix the cause or run `ferryman switchover " + to.Name() +
 			"`; if that fails, accept possible data loss with `ferryman failover " + to.Name() + " --primary-is-dead`")
-	case c.PrimaryUnhealthyFor() < 2*c.State.Primary.Lease.Length.Std(), c.SwitchoverJustFailed(n.ID(), to.ID()):
+	case health.PrimaryUnhealthyFor(c) < 2*c.State.Primary.Lease.Length.Std(), successor.SwitchoverJustFailed(c, n.ID(), to.ID()):
 		report("if this continues, Ferryman will switch over to " + to.Name())
 	default:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),

@@ -8,6 +8,10 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -44,9 +48,9 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		reopenPrimary(c, p, n)
 	case stray != nil:
 		p.add(stray)
-	case c.PrimaryFollowsStray(): // its promotion fetches the remaining writes
+	case health.PrimaryFollowsStray(c): // its promotion fetches the remaining writes
 		reopenPrimary(c, p, n)
-	case in.Initialised && c.PrimaryOnForeignHistory(): // no replica can take over its writes
+	case in.Initialised && positions.PrimaryOnForeignHistory(c): // no replica can take over its writes
 		reopenPrimary(c, p, n)
 	default:
 		reopenUnlessBehind(c, p, n)
@@ -63,16 +67,16 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := c.PrimaryService().Instance
 	keptRunning := in.Fenced && in.Role == model.RolePrimary
 
-	if name := c.ExpectedReplica(); name != "" && !justChosen && !keptRunning {
+	if name := positions.ExpectedReplica(c); name != "" && !justChosen && !keptRunning {
 		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for replica %s to "+
 			"report its replication position, in case the replica has more data", n.Name(), facts.ReportGrace, name)
-	} else if v := c.ComparePrimary(); v.Node != n.ID() || v.Ahead != "" {
+	} else if v := positions.ComparePrimary(c); v.Node != n.ID() || v.Ahead != "" {
 		yieldToReplica(c, p, n, v)
 	} else if v.Outcome != election.Promote {
 		p.wait("primary-behind", n.ID(), "the primary %s restarted with %s, which is less than it had written, and "+
 			"%s; bring %s back, or accept the data loss with `ferryman failover --primary-is-dead`",
 			n.Name(), facts.DataText(in), v.Reason, missingReplicas(c))
-	} else if absent, found := c.AbsentReplicaAhead(); found {
+	} else if absent, found := positions.AbsentReplicaAhead(c); found {
 		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
 			describeAbsence(c, absent))
 	} else {
@@ -85,7 +89,7 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 	switch {
 	case !n.View.Reachable:
 		return "which has just stopped responding"
-	case !c.IsUpdateRunning(n):
+	case !health.IsUpdateRunning(c, n):
 		return "which is starting"
 	case c.State.Format < model.FormatControls: // see keepFrozenPrimary
 		return "which is being updated"
@@ -127,7 +131,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
 			"positions", behind, reportAge)
-	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
+	case successor.SwitchoverJustFailed(c, primary.ID(), to.ID()):
 		blocked("the switchover to that node failed: wait for the next attempt")
 	default:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
@@ -168,7 +172,7 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := svc.Instance
 	fenced := in.Fenced && in.Epoch >= primary.Epoch // a promotion lifts the fence of an older epoch
 	syncReplicas := in.SyncReplicas
-	setting := c.SyncSetting(model.Database.Guarantees)
+	setting := replication.SyncSetting(c, model.Database.Guarantees)
 	if setting != nil && !fenced && !in.Writable && svc.Traits.Can(model.OpSync) {
 		syncReplicas = max(syncReplicas, setting.Replicas) // the promotion applies the setting
 	}
@@ -176,7 +180,7 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !in.Initialised:
 		p.wait("primary-empty", n.ID(), "the primary %s has no database, and no running replica has one; bring "+
 			"a replica back, or restore a backup or a preserved copy (`ferryman set-aside`)", n.Name())
-	case c.PrimaryOnForeignHistory():
+	case positions.PrimaryOnForeignHistory(c):
 		p.wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
 			"create, so it will not be made writable; to keep its data, run `ferryman pause` and "+
 			"`ferryman resume --authoritative %[1]s --yes`; to use another node's data, run `ferryman "+
@@ -195,14 +199,14 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // known to discard. A promotion records where the primary continues, so that further losses can be
 // reported when unreachable replicas return.
 func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op model.Op) {
-	complete := c.PrimaryFollowsStray()
+	complete := health.PrimaryFollowsStray(c)
 	if !complete {
 		reportWritesLostByResuming(c, p, n)
 	}
 	st := onPrimary(c, op)
 	// What a restore leaves behind was given up on purpose, and is not reported as lost.
 	if op == model.OpPromote && !complete && !c.State.Restore.In(model.RestoreStarting) {
-		in := c.PrimaryInstance()
+		in := positions.PrimaryInstance(c)
 		st.Args.History, st.Args.Position = in.History, in.Position
 	}
 	p.attempt(c, st, 0)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/model"
 )
 
@@ -86,11 +87,11 @@ func (p *proposal) attempt(c *facts.Cluster, st model.Step, since uint64) {
 	}
 	switch st.Op {
 	case model.OpPromote, model.OpFollow:
-		st.Args.Sync = c.SyncSetting(model.Database.Guarantees)
+		st.Args.Sync = replication.SyncSetting(c, model.Database.Guarantees)
 	case model.OpPreflight:
-		st.Args.Sync = c.SyncSetting(model.Database.Confirms)
+		st.Args.Sync = replication.SyncSetting(c, model.Database.Confirms)
 	case model.OpConfigure:
-		st.Args.Sync = c.UnchangedSyncSetting(st.Node, st.Service)
+		st.Args.Sync = replication.UnchangedSyncSetting(c, st.Node, st.Service)
 	}
 	st.Attempt = len(earlier) + 1
 	st.Deadline = cmp.Or(st.Deadline, c.Policy.StepDeadline)

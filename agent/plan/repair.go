@@ -6,6 +6,10 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -25,7 +29,7 @@ func repairServices(c *facts.Cluster, p *proposal) {
 			continue
 		}
 		for _, declared := range n.Member.Services {
-			if c.IsUpdatingService(n.ID(), declared.Slot) && !c.IsBeingRestored(n) {
+			if c.IsUpdatingService(n.ID(), declared.Slot) && !successor.IsBeingRestored(c, n) {
 				continue
 			}
 			if svc, ok := n.View.Status.Service(declared.Slot); ok {
@@ -45,8 +49,8 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 		if c.HasRoles() {
 			return whyPlacedNodeStays(c, n) != ""
 		}
-		return n.Primary || c.SinglePrimary && c.HasOnlyDatabase(n) ||
-			c.WhyAllCopiesNeeded() != "" || c.WhyLastReplica(n) != ""
+		return n.Primary || c.SinglePrimary && health.HasOnlyDatabase(c, n) ||
+			replication.WhyAllCopiesNeeded(c) != "" || replication.WhyLastReplica(c, n) != ""
 	case model.WantMaintenance: // a former primary becomes a replica before its agent stops
 		return c.LeaseEnforced() && !n.Primary && facts.AllRunning(n)
 	}
@@ -76,7 +80,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 	}
 	input := serviceFacts(c, n, goal, c.Steps.StartID(n.ID(), svc.Slot))
 	if input.LastCopy && svc.Instance.Diverged && !svc.Up() {
-		gate := c.CheckClone(n.ID(), svc.Slot)
+		gate := topology.CheckClone(c, n.ID(), svc.Slot)
 		p.wait(gate.Code, n.ID(), "%s", gate.Reason)
 	}
 	next, problems := escalate(c, n, svc, upgrade.Service(n, svc, input))
@@ -148,7 +152,7 @@ func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatu
 	triedRecently := last != nil && c.Now.Sub(last.Outcome.Ended) < persistenceRetry
 	if work := svc.Instance.Work; work != nil {
 		cause += " (the database " + work.String() + ")"
-	} else if svc.Traits.Can(model.OpConfigure) && c.RoleChange() == "" && !triedRecently {
+	} else if svc.Traits.Can(model.OpConfigure) && health.RoleChange(c) == "" && !triedRecently {
 		return nil
 	}
 	return wait("unsaved", n.ID(), "recent writes on %s may not survive a power failure: %s", n.Name(), cause)
@@ -185,14 +189,14 @@ func attemptRepair(
 
 // crashBackoff returns a wait if a service has crashed too often to be started now, or nil.
 func crashBackoff(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
-	restarts, delay := c.CrashLoop(n.ID(), svc)
+	restarts, delay := health.CrashLoop(c, n.ID(), svc)
 	if delay == 0 || c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
 		return nil
 	}
 	return wait("flapping", n.ID(),
 		"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
 			"fix the cause, or publish a desired state that works",
-		svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), upgrade.Detail(c.WhyDown(n.ID(), svc)))
+		svc.Slot, n.Name(), restarts, health.CrashWindow, delay.Round(time.Second), upgrade.Detail(health.WhyDown(c, n.ID(), svc)))
 }
 
 // whyNotStarted returns what a service that is down must wait for, or nil.

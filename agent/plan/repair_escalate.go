@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -41,7 +44,7 @@ func escalate(
 	switch {
 	case next.Op == model.OpStart && r.tried.Starts >= facts.MaxAttempts:
 		var reinit string
-		if c.PrimaryHealthy() { // it is refused otherwise
+		if health.PrimaryHealthy(c) { // it is refused otherwise
 			reinit = " run `ferryman reinit " + n.Name() + "`,"
 		}
 		waits := []*model.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
@@ -67,7 +70,7 @@ func escalate(
 			return r.restart(), nil
 		}
 	case (next.Op == model.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&
-		in.Unobservable == "" && c.PrimaryHealthy():
+		in.Unobservable == "" && health.PrimaryHealthy(c):
 		return r.reconnect(next), []*model.Wait{wait("not-streaming", n.ID(),
 			"the replica %s has not been replicating for %s%s",
 			n.Name(), r.stalledFor().Round(time.Second), r.diagnosis())}
@@ -137,7 +140,7 @@ func (r failingReplica) fromPrimary(op model.Op) upgrade.Next {
 // forced clone, and report a server that refuses their login as hung.
 func (r failingReplica) mayForce() bool {
 	unit, in := r.svc.Unit, r.svc.Instance
-	return r.c.State.Format >= model.FormatControls && r.c.PrimaryHealthy() &&
+	return r.c.State.Format >= model.FormatControls && health.PrimaryHealthy(r.c) &&
 		r.n.Member.Want == model.WantActive && unit.Other == "" && unit.Missing == "" &&
 		in.Unobservable == "" && in.Refuses == "" && len(in.Blockers) == 0
 }
@@ -155,7 +158,7 @@ func (r failingReplica) diagnosis() string {
 
 // checkClone returns whether st may replace the data of its service.
 func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
-	switch newer := c.UnreadableBy(st.Args.Version, c.State.Primary.Node, st.Service); {
+	switch newer := positions.UnreadableBy(c, st.Args.Version, c.State.Primary.Node, st.Service); {
 	case newer != "":
 		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
 	case c.State.Topology == nil:
@@ -165,5 +168,5 @@ func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
 		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
 			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + " --slot " + st.Service + "`"}
 	}
-	return c.CheckClone(st.Node, st.Service)
+	return topology.CheckClone(c, st.Node, st.Service)
 }

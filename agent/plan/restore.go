@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -150,19 +151,19 @@ func (r restore) orCancel() string {
 // prepare has the primary archive its log, and then chooses the node that makes the copy. One
 // attempt is made to archive: the copy fails if the archive does not reach the target.
 func (r restore) prepare(p *proposal) {
-	c, primary, traits := r.c, r.c.State.Primary, r.c.BackupTraits()
+	c, primary, traits := r.c, r.c.State.Primary, backupTraits(r.c)
 	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" &&
 		(r.Second || c.State.WritesBackups())
 	last := c.Steps.Attempts(primary.Node, "", model.OpBackupPrepare, r.FirstStep).Last()
-	all, workers := c.BackupWorkers(), r.workers()
-	i := slices.IndexFunc(all, func(w facts.BackupWorker) bool { return w.Primary })
+	all, workers := backupWorkers(c), r.workers()
+	i := slices.IndexFunc(all, func(w backupWorker) bool { return w.Primary })
 	// The primary may have failed, and that may be the reason for the restore.
 	patient := c.Elapsed(r.Since) < facts.ReportGrace+facts.Backoff(r.Failures)
 	switch delay := facts.Backoff(r.Failures) - c.Now.Sub(r.Since); {
 	case r.Failures > 0 && delay > 0:
 		p.wait("restore", r.Failed, "the restore has failed %s and will be retried in %s: %s",
 			facts.Count(r.Failures, "time"), delay.Round(time.Second), model.Brief(r.Reason))
-	case archives && last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
+	case archives && last == nil && i >= 0 && health.PrimaryHealthy(c) && !c.State.IsSuperseded(primary.Node):
 		st := backupStep(c, model.OpBackupPrepare, all[i], model.BackupArgs{Restore: r.ID, Second: r.Second})
 		st.Deadline = minuteDeadline
 		p.step(st)
@@ -178,14 +179,14 @@ func (r restore) prepare(p *proposal) {
 }
 
 // workers returns the services that could make the copy, best first. Their databases need not run.
-func (r restore) workers() []facts.BackupWorker {
-	workers := slices.DeleteFunc(r.c.BackupWorkers(), func(w facts.BackupWorker) bool {
+func (r restore) workers() []backupWorker {
+	workers := slices.DeleteFunc(backupWorkers(r.c), func(w backupWorker) bool {
 		goal := targetOf(r.c, w.Node, w.Service)
 		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.State.Major.Holds(w.ID()) && (!r.Bootstrap || w.Service.Up())
 		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})
 	// The node becomes the primary, so the operator's preferences count among the replicas.
-	slices.SortStableFunc(workers, func(a, b facts.BackupWorker) int {
+	slices.SortStableFunc(workers, func(a, b backupWorker) int {
 		if a.Primary || b.Primary {
 			return 0
 		}
@@ -196,7 +197,7 @@ func (r restore) workers() []facts.BackupWorker {
 
 // step returns a step of the restore on its node.
 func (r restore) step(op model.Op) model.Step {
-	w := facts.BackupWorker{Node: r.node}
+	w := backupWorker{Node: r.node}
 	w.Service.Slot = r.Slot
 	st := backupStep(r.c, op, w, model.BackupArgs{
 		Restore: r.ID, Target: r.Target, Bootstrap: r.Bootstrap, Second: r.Second,
@@ -222,9 +223,9 @@ func (r restore) whyNotFenced(size model.Bytes) *model.Wait {
 	switch w := r.whyNotReady(); {
 	case w != nil:
 		return w
-	case c.RoleChange() != "":
+	case health.RoleChange(c) != "":
 		return wait("restore", "", "the restored backup will replace the cluster's data once the %s has "+
-			"finished", c.RoleChange())
+			"finished", health.RoleChange(c))
 	case !c.PrimaryReachable():
 		return wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
 			"%s is unreachable and may still accept writes; bring it back, or make "+
@@ -374,7 +375,7 @@ func (r restore) awaitPromotion(p *proposal) {
 	switch {
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
 		p.move(model.Transition{Kind: model.MoveEndRestore, Node: r.Node})
-	case c.RestoredDatabaseIsStuck() && c.State.Primary.Epoch > 0:
+	case health.RestoredDatabaseIsStuck(c) && c.State.Primary.Epoch > 0:
 		p.wait("restore", r.Node, "the restored database on %s is not starting; fix the cause in its server log, "+
 			"publish a version and parameters that work, or run `ferryman restore` again", r.node.Name())
 	default:
@@ -397,8 +398,8 @@ func discardLeftovers(c *facts.Cluster, p *proposal, b *model.BackupSet) {
 	if len(b.Leftovers) == 0 {
 		return
 	}
-	for _, w := range c.BackupWorkers() {
-		if slices.Contains(b.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
+	for _, w := range backupWorkers(c) {
+		if slices.Contains(b.Leftovers, w.ID()) && backupStepOn(c, w.ID()) == nil {
 			p.attempt(c, backupStep(c, model.OpRestoreDiscard, w, model.BackupArgs{Second: b.Second}), 0)
 		}
 	}

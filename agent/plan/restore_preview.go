@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 )
 
@@ -31,7 +32,7 @@ type RestorePreview struct {
 // catalog or the nodes show that the restore cannot succeed.
 func PreviewRestore(r model.Report) (RestorePreview, error) {
 	c := facts.New(r.State, r.View, r.Time)
-	restore, traits := newRestore(c), c.BackupTraits()
+	restore, traits := newRestore(c), backupTraits(c)
 	preview := RestorePreview{Target: restore.Target}
 	workers, b := restore.workers(), r.State.BackupSet(restore.Second)
 	switch {
@@ -79,7 +80,7 @@ func reachableRanges(c *facts.Cluster, r model.Report, b *model.BackupSet) []mod
 		return nil
 	}
 	ranges, a := slices.Clone(status.Ranges), status.Archive
-	if a != nil && a.Error == "" && c.PrimaryHealthy() && b.ContinuedBy(a, c.State.Primary.Epoch) {
+	if a != nil && a.Error == "" && health.PrimaryHealthy(c) && b.ContinuedBy(a, c.State.Primary.Epoch) {
 		ranges[len(ranges)-1].Extend(r.Time, c.PrimaryService().Instance.Place())
 	}
 	return ranges

@@ -6,6 +6,10 @@ import (
 	"strings"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -60,7 +64,7 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 	if leavingVoter(c) == nil && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
 		return false
 	}
-	return c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
+	return c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
 		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil && c.IsFailing(s.Node)
 	})
 }
@@ -117,7 +121,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("halted", "", "the rollout of the %s is halted: %s; %s", r.Part, r.Reason, waysOut(c, r))
 		return
 	}
-	if change := c.RoleChangeBeforeUpdates(); r.Part == model.PartAgents && change != "" {
+	if change := health.RoleChangeBeforeUpdates(c); r.Part == model.PartAgents && change != "" {
 		p.wait(strings.ReplaceAll(change, " ", "-"), "", "agent updates are waiting for the %s to finish", change)
 		return
 	}
@@ -165,7 +169,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 // replica that has already been updated.
 func whyOutOfReach(c *facts.Cluster, r facts.Rollout) string {
 	goal, primary := r.Goal().Target.Version, c.State.Primary
-	if newer := c.UnreadableBy(goal, primary.Node, primary.Slot); newer != "" && r.Part == model.PartDatabase {
+	if newer := positions.UnreadableBy(c, goal, primary.Node, primary.Slot); newer != "" && r.Part == model.PartDatabase {
 		return whyPrimaryIsNewer(c, goal, newer)
 	}
 	return ""
@@ -180,7 +184,7 @@ func waysOut(c *facts.Cluster, r facts.Rollout) string {
 		ways += ", or carry the update forward with `ferryman rollout continue`"
 	}
 	beyond := r.Part == model.PartDatabase &&
-		(c.State.Beyond(r.PartProgress) || c.UnreadableBy(r.From.Target.Version, primary.Node, primary.Slot) != "")
+		(c.State.Beyond(r.PartProgress) || positions.UnreadableBy(c, r.From.Target.Version, primary.Node, primary.Slot) != "")
 	if !r.First && !beyond {
 		ways += ", or roll back with `ferryman rollout abort`"
 	}
@@ -212,11 +216,11 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			continue
 		}
 		for _, svc := range n.View.Status.Services {
-			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
+			crashed := health.HasExited(svc) && !successor.IsStoppedForSwitchover(c, n, svc) &&
 				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
-					svc.Slot, n.Name(), upgrade.Detail(c.WhyDown(n.ID(), svc)))
+					svc.Slot, n.Name(), upgrade.Detail(health.WhyDown(c, n.ID(), svc)))
 			}
 		}
 	}
@@ -238,7 +242,7 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 
 func whyNotComplete(c *facts.Cluster, r facts.Rollout) *model.Wait {
 	if r.Part == model.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
-		if why := c.WhyNotSettled(); why != "" {
+		if why := topology.WhyNotSettled(c); why != "" {
 			return wait("topology", "", "the rollout of %s will be complete when all services are ready: %s",
 				describe(r.To.Target), why)
 		}

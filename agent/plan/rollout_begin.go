@@ -9,6 +9,7 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -57,11 +58,11 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		}
 		var outdated []preparation
 		for _, o := range q.due { // the first of a wave would not wait for the preflights of the others
-			if o.ID() == n.ID() && o.Slot == n.Slot || waves && len(q.open) == 0 && c.Serves(o) {
+			if o.ID() == n.ID() && o.Slot == n.Slot || waves && len(q.open) == 0 && health.Serves(c, o) {
 				outdated = append(outdated, preflights(c, r, o, c.Now.Add(-preflightLifetime))...)
 			}
 		}
-		if len(outdated) > 0 && c.Serves(n) {
+		if len(outdated) > 0 && health.Serves(c, n) {
 			prepare(c, p, r, outdated)
 			return
 		}
@@ -91,7 +92,7 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []model.Step)
 			return wait("leave", n.ID(), "the rollout is waiting for %s to leave the cluster", n.Name())
 		}
 	}
-	if change := c.RoleChangeBeforeUpdates(); change != "" {
+	if change := health.RoleChangeBeforeUpdates(c); change != "" {
 		return wait(change, "", "the rollout is waiting for the %s to finish", change)
 	}
 	return cmp.Or(whyBackupsHoldRollout(c, r), awaitNodeRequests(c))
@@ -122,7 +123,7 @@ func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 	if w := cmp.Or(u.blocker(q.budget, u.next()), q.checkVersions(n)); w != nil {
 		return w, w.Code == "budget"
 	}
-	if other, gate := upgrade.Settled(c.Policy, c.ExcuseLaterTiers(c.Serving, n), n, c.Now); !gate.Open() {
+	if other, gate := upgrade.Settled(c.Policy, disruption.ExcuseLaterTiers(c, c.Serving, n), n, c.Now); !gate.Open() {
 		return wait(gate.Code, other, "%s", gate.Reason), true
 	}
 	return nil, false
@@ -156,7 +157,7 @@ func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 // compared with it.
 func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	goal, compared := q.r.Goal().Target.Version, map[string]bool{}
-	if q.r.Status != model.PartOpen || q.r.Continue || goal == "" || !q.c.Serves(n) {
+	if q.r.Status != model.PartOpen || q.r.Continue || goal == "" || !health.Serves(q.c, n) {
 		return nil
 	}
 	for o, svc := range facts.Services(q.r.Units(q.r.Nodes())) {

@@ -6,6 +6,9 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -29,11 +32,11 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
 		return wait(next.Code, n.ID(), "%s", next.Wait)
-	case next.Code == "no-primary" && c.RoleChange() == "" && c.PrimaryService().Instance.Running && !c.PrimaryMayReopen():
+	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().Instance.Running && !positions.PrimaryMayReopen(c):
 		// The replica whose position it needs may be down until its own update.
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
-		c.RoleChangeBeforeUpdates() == "failover" && leadsToStop(next): // any replica may be needed
+		health.RoleChangeBeforeUpdates(c) == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
 	case (next.Code == "catching-up" || next.Op == model.OpVerify) && isRunningReplica(c, n) &&
 		c.State.Primary.Epoch > 0 && c.State.Standby == nil && c.PrimaryReachable() && !c.PrimaryService().Up():
@@ -43,7 +46,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 			"first, which will be restarted without a switchover", c.PrimaryName())
 	}
 	for _, svc := range n.View.Status.Services {
-		if w := whyNotConfigured(c, n, svc); w != nil && !c.Serves(n) {
+		if w := whyNotConfigured(c, n, svc); w != nil && !health.Serves(c, n) {
 			return w
 		}
 	}
@@ -52,7 +55,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return nil
 	}
 	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
-	if _, why, ok := c.Successor(u.Goal.Target); next.Switchover && !ok && !halts && c.RoleChange() == "" {
+	if _, why, ok := successor.Best(c, u.Goal.Target); next.Switchover && !ok && !halts && health.RoleChange(c) == "" {
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
 			"and no replica is ready: %s; repair a replica or add a node", n.Name(), why)
 	}
@@ -64,7 +67,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 			return notReady(c, n.ID(), u.Goal.Target, why)
 		}
 	}
-	if c.Serves(n) && u.r.Status == model.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
+	if health.Serves(c, n) && u.r.Status == model.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
 		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -90,10 +92,10 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
 		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
 		// No answer is no consent, unless the server is broken and the update may be the cure.
-		restarts, _ := c.CrashLoop(n.ID(), svc)
+		restarts, _ := health.CrashLoop(c, n.ID(), svc)
 		lockedOut := !n.Primary && svc.Instance.Unobservable != "" // perhaps by what is rolled back
 		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running ||
-			reverting && (lockedOut || !c.Serves(c.Unit(n, svc.Slot)))
+			reverting && (lockedOut || !health.Serves(c, c.Unit(n, svc.Slot)))
 		if (!passed || last.Outcome.Ended.Before(since)) && !(broken && steplog.Failed(last)) {
 			pending = append(pending, preparation{step: st})
 		}
@@ -111,7 +113,7 @@ func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc model
 		// that like any downgrade, and leave the canary on a release that has failed.
 		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
 	}
-	return changes && svc.Traits.Can(model.OpPreflight) && c.UnreadableBy(goal.Version, n.ID(), svc.Slot) == "" &&
+	return changes && svc.Traits.Can(model.OpPreflight) && positions.UnreadableBy(c, goal.Version, n.ID(), svc.Slot) == "" &&
 		(svc.Instance.Running || c.Steps.OneWayWriter(n.ID(), svc.Slot) != "")
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
 )
 
@@ -46,7 +47,7 @@ func interruptRollout(c *facts.Cluster, p *proposal) {
 // services, or a rollback could return to parameters that have never worked.
 func supersedeRollout(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(model.PartDatabase)
-	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || c.WhyNotSettled() != "")
+	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || topology.WhyNotSettled(c) != "")
 	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
 		switch uptime, running := longestUptime(c, r.To.Target.Version); {
 		case running && uptime >= c.Policy.MinHealthy.Std():

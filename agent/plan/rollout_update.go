@@ -8,6 +8,8 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -51,7 +53,7 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		switch agent := u.Part == model.PartAgents; {
-		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || c.RoleChange() == ""):
+		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || health.RoleChange(c) == ""):
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
@@ -113,7 +115,7 @@ func (u nodeUpdate) advance(p *proposal) {
 	case database && !n.View.Reachable:
 		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s%s",
 			n.Name(), c.UnreachableFor(n).Round(time.Second), n.Remedy())
-	case database && c.IsBeingRestored(n):
+	case database && successor.IsBeingRestored(c, n):
 		p.wait("switchover", n.ID(),
 			"the update of %s will continue once the old primary has resumed its "+
 				"role after the aborted switchover", n.Name())
@@ -168,7 +170,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		failPart(c, p, r, agentRolledBack(n, next.Failed))
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
-	case next.Switchover && c.RoleChange() == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
+	case next.Switchover && health.RoleChange(c) == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
 		movePart(p, r, model.PartHalted, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
 			n.Name(), facts.MaxAttempts))
 	case next.Switchover:

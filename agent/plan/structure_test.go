@@ -53,7 +53,7 @@ func TestFunctionsThatProposeReturnNothing(t *testing.T) {
 
 func TestOnlySteplogReadsTheStepHistory(t *testing.T) {
 	t.Parallel()
-	inspect(t, []string{".", "internal/facts"}, func(at token.Position, n ast.Node) {
+	inspect(t, []string{".", "internal/facts", "internal/facts/*"}, func(at token.Position, n ast.Node) {
 		if sel, ok := n.(*ast.SelectorExpr); ok && sel.Sel.Name == "Ledger" {
 			t.Errorf("%s: the step history is trimmed; add the query to internal/steplog", at)
 		}

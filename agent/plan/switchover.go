@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -84,7 +87,7 @@ func (sw switchover) abortReason() string {
 	switch {
 	case sw.Committed || sw.Back != "":
 		return ""
-	case sw.to.ID() == "" || sw.to.Member.Want == model.WantLeaving && !c.IsAheadOfPrimary(sw.to):
+	case sw.to.ID() == "" || sw.to.Member.Want == model.WantLeaving && !positions.IsAheadOfPrimary(c, sw.to):
 		return "the switchover candidate is leaving the cluster"
 	case sw.fence == nil && sw.to.Member.Want == model.WantMaintenance:
 		return "the agent on the switchover candidate " + sw.to.Name() + " is stopping"
@@ -108,7 +111,7 @@ func (sw switchover) abortReason() string {
 	case sw.fence.Open() || fenced == nil:
 		return ""
 	}
-	return c.BetterCandidate(sw.Switchover, fenced.Result)
+	return successor.BetterCandidate(c, sw.Switchover, fenced.Result)
 }
 
 // maxDowntime returns how long the switchover may block writes. A shutdown that has begun cannot be
@@ -146,7 +149,7 @@ func (sw switchover) awaitFence(p *proposal) {
 	}
 	p.wait("step", sw.From, "the switchover is fencing the primary %s", sw.from.Name())
 	if sw.c.State.Format >= model.FormatKeys && sw.lastVerify() == nil &&
-		!sw.c.OldPrimaryMayHaveRegressed(sw.Switchover) {
+		!successor.OldPrimaryMayHaveRegressed(sw.c, sw.Switchover) {
 		p.step(model.Step{
 			Op: model.OpVerify, Node: sw.To, Service: sw.Slot,
 			Attempt: 1, Deadline: sw.maxDowntime(), After: sw.fence.ID,
@@ -180,7 +183,7 @@ func (sw switchover) verify(p *proposal) {
 		}
 		// Without a position, the candidate would wait to replicate from an empty primary.
 		if target == (model.Place{}) && c.State.Format >= model.FormatControls &&
-			c.OldPrimaryMayHaveRegressed(sw.Switchover) {
+			successor.OldPrimaryMayHaveRegressed(c, sw.Switchover) {
 			target = in.Place()
 		}
 	}
@@ -200,14 +203,14 @@ func (sw switchover) commit(p *proposal) {
 		c.State.Order(in.History) > c.State.Order(reached.History) {
 		reached = in.Place()
 	}
-	loss, regressed := c.ObservedLoss(reached), c.OldPrimaryMayHaveRegressed(sw.Switchover)
+	loss, regressed := survey.ObservedLoss(c, reached), successor.OldPrimaryMayHaveRegressed(c, sw.Switchover)
 	if loss != "" && written.History == reached.History && !regressed {
 		abortSwitchover(p, fmt.Sprintf("the final replication position reported by the fenced primary "+
 			"%s (%s) cannot be trusted, because that node had already reached %s", sw.from.Name(), fenced.Result.Place(), written.Place()))
 		return
 	}
 	if written.Epoch != c.State.Primary.Epoch && regressed {
-		loss = c.UnknownLoss()
+		loss = survey.UnknownLoss(c)
 	}
 	p.move(model.Transition{
 		Kind: model.MovePrimary, Node: sw.To, Slot: sw.Slot, Epoch: c.State.Primary.Epoch + 1,
@@ -236,14 +239,14 @@ func (sw switchover) promote(p *proposal) {
 		p.wait("working", sw.To, "the new primary %s %s; it will be compared with the replicas afterwards",
 			sw.to.Name(), in.Work)
 		return
-	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && !c.PrimaryMayReopen():
+	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && !positions.PrimaryMayReopen(c):
 		endSwitchover(p) // it restarted after the verify; restorePrimary takes over
 		return
 	}
 	st := onPrimary(c, model.OpPromote)
 	if reachable && in.Fenced && in.Epoch >= epoch {
 		st.Op = model.OpUnfence // its lease expired before it was promoted
-	} else if c.OldPrimaryMayHaveRegressed(sw.Switchover) {
+	} else if successor.OldPrimaryMayHaveRegressed(c, sw.Switchover) {
 		st.Args.History, st.Args.Position = in.History, c.Steps.ProvenPosition(sw.To, in)
 	}
 	p.attempt(c, st, sw.FirstStep)

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 )
@@ -25,7 +26,7 @@ func (sw switchover) unfence(p *proposal) {
 // restore promotes an old primary that its fence shut down, after repair has started it.
 func (sw switchover) restore(p *proposal) {
 	c, svc := sw.c, sw.c.PrimaryService()
-	switch expected := c.ExpectedReplica(); {
+	switch expected := positions.ExpectedReplica(c); {
 	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.Instance.Writable:
 		endSwitchover(p)
 	case !sw.from.View.Reachable:
@@ -33,7 +34,7 @@ func (sw switchover) restore(p *proposal) {
 	case !svc.Instance.Running:
 		p.wait("primary-down", sw.From, "the switchover was aborted; the primary %s, which had been "+
 			"shut down, is being restarted", sw.from.Name())
-	case !c.PrimaryMayReopen():
+	case !positions.PrimaryMayReopen(c):
 		endSwitchover(p) // restorePrimary decides which node gets the writes
 	case expected != "" && !sw.keptAllWrites():
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+
@@ -48,12 +49,12 @@ func (sw switchover) restore(p *proposal) {
 // keptAllWrites reports whether no replica can be ahead of the restarted old primary: it accepted
 // writes until the switchover began, and has come back with everything that its fence reported.
 func (sw switchover) keptAllWrites() bool {
-	written, in := sw.c.View.Written, sw.c.PrimaryInstance()
+	written, in := sw.c.View.Written, positions.PrimaryInstance(sw.c)
 	if !sw.fence.Outcome.Done() || written.Epoch != sw.c.State.Primary.Epoch || sw.Began.Sub(written.At) > facts.SurveyPatience {
 		return false
 	}
 	fenced := sw.fence.Outcome.Result
-	return !sw.c.IsAhead(sw.c.ServiceOn(sw.to).Instance, in) && fenced.History == written.History &&
+	return !positions.IsAhead(sw.c, sw.c.ServiceOn(sw.to).Instance, in) && fenced.History == written.History &&
 		fenced.Position >= written.Position && in.History == fenced.History && in.Position >= fenced.Position
 }
 

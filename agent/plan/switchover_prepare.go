@@ -3,6 +3,9 @@ package plan
 import (
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -12,8 +15,8 @@ import (
 func (sw switchover) prepare(p *proposal) {
 	c := sw.c
 	if why := upgrade.CannotSucceed(sw.to, c.State.Primary, c.PrimaryService()); why != "" &&
-		!c.IsAheadOfPrimary(sw.to) {
-		if in := c.PrimaryInstance(); in.Running && !in.Writable { // writes resume sooner without a switchover
+		!positions.IsAheadOfPrimary(c, sw.to) {
+		if in := positions.PrimaryInstance(c); in.Running && !in.Writable { // writes resume sooner without a switchover
 			abortSwitchover(p, "the primary "+sw.from.Name()+" is not accepting writes, and the "+
 				"switchover candidate "+sw.to.Name()+" is not ready to take over: "+why)
 		} else {
@@ -71,7 +74,7 @@ func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
 // the preflight that has yet to succeed. It returns none of them if the check has passed.
 func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, preflight *model.Step) {
 	c := sw.c
-	if why := c.WhySwitchoverBlocksCommits(sw.To); why != "" {
+	if why := successor.WhySwitchoverBlocksCommits(c, sw.To); why != "" {
 		return why, nil, nil
 	}
 	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
@@ -80,11 +83,11 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 	if svc := c.PrimaryService(); sw.By == byRollout && upgrade.RestartsInPlace(c.Policy, svc) {
 		return "it would now lose " + svc.Instance.Unreplicated[0], nil, nil
 	}
-	if why := c.StandingBlocker(sw.From); why != "" {
+	if why := successor.StandingBlocker(c, sw.From); why != "" {
 		return why, nil, nil
 	}
 	for _, n := range c.Serving { // the other replicas must be able to change their source
-		if why := c.StandingBlocker(n.ID()); why != "" && n.ID() != sw.To {
+		if why := successor.StandingBlocker(c, n.ID()); why != "" && n.ID() != sw.To {
 			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
@@ -92,7 +95,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 	preflight = &model.Step{Op: model.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
 		Args: model.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
-		if why := c.CandidateRejection(last); why != "" || last.Outcome.Done() {
+		if why := successor.CandidateRejection(c, last); why != "" || last.Outcome.Done() {
 			return why, nil, nil
 		}
 	}
@@ -112,11 +115,11 @@ const byRollout = "rollout"
 
 // switchAway begins a switchover from the primary n, which must be stopped to run target.
 func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Target) {
-	if change := c.RoleChange(); change != "" {
+	if change := health.RoleChange(c); change != "" {
 		p.wait(change, n.ID(), "the update of %s is waiting for the %s to finish", n.Name(), change)
 		return
 	}
-	to, why, ok := c.Successor(target)
+	to, why, ok := successor.Best(c, target)
 	if !ok {
 		p.wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
 			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)

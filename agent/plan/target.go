@@ -5,6 +5,10 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -57,12 +61,12 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bo
 		updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
 		serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.Instance.Healthy
 	}
-	return updating && !serving && (!c.HasRoles() || c.DatabaseDown()) && keepsFailing(c, n, svc)
+	return updating && !serving && (!c.HasRoles() || topology.DatabaseDown(c)) && keepsFailing(c, n, svc)
 }
 
 // keepsFailing reports whether starting a stopped service as it is has been tried in vain.
 func keepsFailing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
-	restarts, _ := c.CrashLoop(n.ID(), svc)
+	restarts, _ := health.CrashLoop(c, n.ID(), svc)
 	return restarts > 1 || steplog.Failed(c.Steps.LastClosed(n.ID(), svc.Slot, model.OpStart, 0))
 }
 
@@ -70,8 +74,8 @@ func keepsFailing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) boo
 // data: it has never run, or it has stopped replicating from a primary whose data it cannot read.
 func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	in := svc.Instance
-	if !n.Primary && c.UnreadableBy(svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
-		return !in.Streaming && c.PrimaryHealthy() && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
+	if !n.Primary && positions.UnreadableBy(c, svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
+		return !in.Streaming && health.PrimaryHealthy(c) && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
 	}
 	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(model.Target{})
 	// A node that was prepared before the cluster had a primary may have any version.
@@ -109,7 +113,7 @@ func withVersion(goal model.Goal, version string) model.Goal {
 // switchover would lose something, or if its stop is running.
 func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint64) upgrade.Facts {
 	primary := c.PrimaryService()
-	stopped := func(svc model.ServiceStatus) bool { return c.IsStoppedForSwitchover(n, svc) }
+	stopped := func(svc model.ServiceStatus) bool { return successor.IsStoppedForSwitchover(c, n, svc) }
 	stops := func(st *model.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) }
 	return upgrade.Facts{
 		Goal:           goal,
@@ -117,10 +121,10 @@ func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint6
 		Primary:        c.State.Primary,
 		PrimaryService: primary,
 		PrimaryAnswers: c.PrimaryReachable(),
-		CanSwitchOver:  c.CanSwitchOver(n, goal.Target) && !upgrade.RestartsInPlace(c.Policy, primary) && !c.Steps.AnyOpen(stops),
+		CanSwitchOver:  successor.CanSwitchOver(c, n, goal.Target) && !upgrade.RestartsInPlace(c.Policy, primary) && !c.Steps.AnyOpen(stops),
 		GivesWay:       slices.ContainsFunc(n.View.Status.Services, stopped),
 		FailingOver:    c.State.Failover != nil,
-		LastCopy:       c.State.Topology != nil && !c.CheckClone(n.ID(), n.Slot).Open(),
+		LastCopy:       c.State.Topology != nil && !topology.CheckClone(c, n.ID(), n.Slot).Open(),
 		Ended: func(service string, op model.Op) *model.Step {
 			// A failed rewind may stop the process, so it still counts after the next start.
 			if op == model.OpRewind {
@@ -139,9 +143,9 @@ func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint6
 // the target cannot read are preserved and replaced before the start; only an engine that cannot
 // clone a stopped database is started on them.
 func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.Next {
-	newer := c.UnreadableBy(next.Args.Version, n.ID(), next.Service)
+	newer := positions.UnreadableBy(c, next.Args.Version, n.ID(), next.Service)
 	switch {
-	case next.Switchover && c.RoleChange() == "" && !c.PrimaryHealthy() && c.PrimaryService().Instance.Refuses == "" &&
+	case next.Switchover && health.RoleChange(c) == "" && !health.PrimaryHealthy(c) && c.PrimaryService().Instance.Refuses == "" &&
 		c.Policy.PrimaryUpdate != model.PrimaryUpdateSwitchover:
 		consent := "set rollout.primaryUpdate: switchover"
 		if c.State.Format < model.FormatOperations {
@@ -151,7 +155,7 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 			"be queried, so a switchover might lose data that only it has; repair it, or " + consent + " to accept that"}
 	case newer == "" || n.Primary || c.State.Format < model.FormatControls:
 		return next
-	case !c.PrimaryHealthy():
+	case !health.PrimaryHealthy(c):
 		return upgrade.Next{Code: "no-primary", Wait: n.Name() + " has data of version " + newer +
 			", and will be re-cloned once the primary accepts writes"}
 	case next.Op != model.OpStart:

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -73,7 +74,7 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	doc := c.State.Accepted.Document
 	d, missing := layout.Initial(c.Roles, doc.Database.Roles, c.Spares)
 	ready := 0
-	for _, n := range c.Hosts() {
+	for _, n := range topology.Hosts(c) {
 		if c.AwaitsFirstReport(n) {
 			ch.wait("unheard", n.ID(), "the database will not be created until node %s has reported "+
 				"whether it already has data: %s", n.Name(), n.Down)
@@ -230,13 +231,13 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 // replaceVacant gives the node ID of each lost service to a spare.
 func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 	for _, p := range c.Placed {
-		vacant := c.IsVacant(p)
+		vacant := topology.IsVacant(c, p)
 		if p.Stage == model.StageLeaving || !vacant && c.State.Members[p.Node].Want != model.WantLeaving {
 			continue
 		}
 		switch d, code, why := withReplacement(c, p); {
-		case vacant && c.WhyIrreplaceable(p) != "":
-			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), c.WhyIrreplaceable(p))
+		case vacant && topology.WhyIrreplaceable(c, p) != "":
+			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), topology.WhyIrreplaceable(c, p))
 		case why != "":
 			ch.wait(code, p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
 			if !p.KeepsAddress() {
@@ -258,7 +259,7 @@ func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, code, wh
 		return p.KeepsAddress() && s.Address != p.Address
 	})
 	switch placed := d.Place(p.Placement); {
-	case !placed && p.Pinned && !c.IsVacant(p):
+	case !placed && p.Pinned && !topology.IsVacant(c, p):
 		return d, "only-service", fmt.Sprintf("it is the only running %s service; "+
 			"raise database.roles.%[1]s.count first", p.Role)
 	case !placed && p.KeepsAddress():

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -200,7 +201,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; fix the cause "+
 			"in the service's log, or correct the desired state", needs, len(restarts))
 	}
-	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && c.RestartAdmits(s, o) }) || !s.MayServe() {
+	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && topology.RestartAdmits(c, s, o) }) || !s.MayServe() {
 		return nil
 	}
 	r := c.Rollout(model.PartDatabase)
@@ -258,8 +259,8 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus)
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.IsRunning()
-		serves := o.Traits.Clients && !c.DatabaseDown() &&
-			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == model.NeedsRestart)
+		serves := o.Traits.Clients && !topology.DatabaseDown(c) &&
+			(o.Healthy() || topology.IsStalledClient(c, o) || o.Needs(c.State.Topology) == model.NeedsRestart)
 		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {
 			return wait("tier", s.Node, "service %s will be started once %s has loaded the new cluster "+
 				"configuration that lists that service",

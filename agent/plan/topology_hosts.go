@@ -4,21 +4,22 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // isHostNeeded reports whether the dead host n must not be replaced.
 func isHostNeeded(c *facts.Cluster, n upgrade.Node) bool {
-	return c.State.Topology != nil && c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Node == n.ID() && (s.KeepsAddress() || c.WhyIrreplaceable(s) != "")
+	return c.State.Topology != nil && c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
+		return s.Node == n.ID() && (s.KeepsAddress() || topology.WhyIrreplaceable(c, s) != "")
 	})
 }
 
 // shrinkUnused is shrink for an engine with roles: only a host without placements may go.
 func shrinkUnused(c *facts.Cluster, p *proposal, nodes census) {
-	unused := slices.DeleteFunc(nodes.live, c.IsInTopology)
-	switch down := firstNode(c.Hosts(), func(n upgrade.Node) bool { return c.IsInTopology(n) && !n.View.Reachable }); {
+	unused := slices.DeleteFunc(nodes.live, func(n upgrade.Node) bool { return topology.IsInTopology(c, n) })
+	switch down := firstNode(topology.Hosts(c), func(n upgrade.Node) bool { return topology.IsInTopology(c, n) && !n.View.Reachable }); {
 	case c.State.Topology == nil || len(nodes.roles) > 0 || len(nextTopology(c).moves) > 0:
 		// Any host may turn out to be needed.
 	case len(unused) == 0:
@@ -50,7 +51,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 				return s.Name() + " needs a replacement: " + why
 			}
 		}
-		if s.Node == n.ID() && s.IsStopped() && c.MayHaveOnlyCopy(s) {
+		if s.Node == n.ID() && s.IsStopped() && topology.MayHaveOnlyCopy(c, s) {
 			return s.Name() + " may have the only copy of the data of node group " + s.Group
 		}
 	}
@@ -61,7 +62,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 // its host returns, its agent has to start a service that the database cannot do without.
 func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 	s, needed := c.FirstPlaced(func(s facts.Placed) bool {
-		return s.Node == n.ID() && s.Runs() && (s.Pinned || c.MayHaveOnlyCopy(s))
+		return s.Node == n.ID() && s.Runs() && (s.Pinned || topology.MayHaveOnlyCopy(c, s))
 	})
 	if !needed || n.Member.Lost || n.Suffrage == "" {
 		return ""

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -49,9 +50,9 @@ func formsWaves(c *facts.Cluster, n upgrade.Node) bool {
 // awaitedInWave returns a member of u's wave that has yet to stop, once u has stopped its own.
 func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
 	own, _ := u.c.PlacedAt(u.n.ID(), u.Service)
-	_, waiting := u.c.InWave(own)
+	_, waiting := topology.InWave(u.c, own)
 	return u.c.FirstPlaced(func(o facts.Placed) bool {
-		member, stopped := u.c.InWave(o)
+		member, stopped := topology.InWave(u.c, o)
 		return waiting && member && !stopped
 	})
 }
@@ -59,7 +60,7 @@ func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
 // isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has
 // other parameters for it. Nothing else can be stopped meanwhile, so it is updated out of turn.
 func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {
-	return !s.Traits.Grouped && c.DatabaseUp() && c.IsFailing(s.Node) &&
+	return !s.Traits.Grouped && topology.DatabaseUp(c) && c.IsFailing(s.Node) &&
 		!maps.Equal(model.ParametersOf(s.Status.Launched.Parameters, s.Role),
 			model.ParametersOf(r.Goal().Target.Parameters, s.Role))
 }
@@ -106,7 +107,7 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 func (u nodeUpdate) whyGroupIsStranded() string {
 	c := u.c
 	own, placed := c.PlacedAt(u.n.ID(), u.Service)
-	if !placed || own.Group == "" || u.r.Status != model.PartOpen || !c.DatabaseDown() {
+	if !placed || own.Group == "" || u.r.Status != model.PartOpen || !topology.DatabaseDown(c) {
 		return ""
 	}
 	peer, found := c.FirstPlaced(func(s facts.Placed) bool {

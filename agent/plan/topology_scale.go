@@ -6,6 +6,7 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
@@ -96,7 +97,7 @@ func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
 	var leaving []model.Placement
 	for _, group := range d.Groups() {
 		surplus := leastNeeded(c, group)
-		if !c.HasHealthyPeer(surplus) {
+		if !topology.HasHealthyPeer(c, surplus) {
 			ch.wait("topology", "", "node group %s cannot shrink until another member is healthy", surplus.Group)
 			return
 		}
@@ -130,9 +131,9 @@ func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 	for _, p := range c.Placed {
 		switch {
 		case p.Stage != model.StageLeaving:
-		case c.HoldsData(p) && !c.HasHealthyPeer(p):
+		case topology.HoldsData(c, p) && !topology.HasHealthyPeer(c, p):
 			ch.wait("topology", p.Node, "%s will not be removed while no other member of its node group is healthy", p.Name())
-		case p.IsStopped() || c.IsVacant(p) && c.WhyIrreplaceable(p) == "":
+		case p.IsStopped() || topology.IsVacant(c, p) && topology.WhyIrreplaceable(c, p) == "":
 			d := draft(c)
 			d.Remove(p.ID)
 			ch.commit(d, "%s was removed", p.Name())
@@ -175,7 +176,7 @@ func advanceStages(c *facts.Cluster, ch *topologyChange) {
 // need not wait for the others to be healthy: it may be added because one has failed.
 func whyNotInformed(c *facts.Cluster) string {
 	if c.AnyPlaced(func(p facts.Placed) bool { return p.Stage == model.StageAnnounced && p.Traits.Grouped }) {
-		return c.WhyNotSettled()
+		return topology.WhyNotSettled(c)
 	}
 	for _, p := range c.Placed {
 		needed := p.Healthy() || p.Tier == 0 || p.Traits.Grouped
@@ -231,7 +232,7 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	}
 	s, able := c.FirstPlaced(func(s facts.Placed) bool { return s.Runs() && s.Status.Traits.Can(st.Op) })
 	failure, pause := haltingFailure(c, s), upgrade.Paused(c.State, model.PartProgress{})
-	switch why := c.WhyNotSettled(); {
+	switch why := topology.WhyNotSettled(c); {
 	case able && failure != nil:
 		p.wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; fix the cause, then run "+
 			"`ferryman restart`: the next attempt begins once every data node has restarted", model.Brief(failure.Reason))
@@ -252,14 +253,15 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 
 // haltingFailure returns the outcome that keeps next from redistributing the data, or nil. A failed
 // attempt hurts clients, and can leave records in the memory of the groups' members that a later
-// attempt would turn into damage. Only the service that ran an interrupted attempt knows its result.
+// attempt would turn into damage. Only the service that ran an interrupted attempt knows its
+// result.
 func haltingFailure(c *facts.Cluster, next facts.Placed) *model.Outcome {
 	last := c.Steps.LastRedistribution()
 	if !steplog.Failed(last) || last.Outcome.Status != model.StatusFailed && last.Node == next.Node {
 		return nil
 	}
 	if !c.AnyPlaced(func(s facts.Placed) bool {
-		return c.HoldsData(s) && !c.Steps.Attempts(s.Node, s.Slot, model.OpStart, last.ID).AnyDone()
+		return topology.HoldsData(c, s) && !c.Steps.Attempts(s.Node, s.Slot, model.OpStart, last.ID).AnyDone()
 	}) {
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -17,7 +18,7 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 	if c.State.Format < model.FormatControls { // the nodes run the tasks themselves
 		return
 	}
-	if change := c.RoleChange(); change != "" {
+	if change := health.RoleChange(c); change != "" {
 		p.cancel(c, "a "+change+" began", func(st *model.Step) bool { return st.Rule == model.RuleUpkeep })
 		return
 	}
@@ -67,7 +68,7 @@ func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStat
 	switch {
 	case n.Primary && svc.Slot == c.State.Primary.Slot:
 		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
-	case svc.Traits.Primaries == 1 && !c.PrimaryHealthy():
+	case svc.Traits.Primaries == 1 && !health.PrimaryHealthy(c):
 		return "the primary is not healthy"
 	case len(svc.Instance.Blockers) > 0:
 		return svc.Instance.Blockers[0]

@@ -26,6 +26,12 @@ const rd = "dbhooks/redis/internal/"
 // cmd is the parent folder of the command line's packages.
 const cmd = "cmd/agent/internal/"
 
+// states and topics are the parent folders of the state machine's parts and of the planner's facts.
+const (
+	states = "agent/state/internal/"
+	topics = "agent/plan/internal/facts/"
+)
+
 // folders details the picture in docs/DESIGN.md, section 3: which folders each one may
 // import, besides the standard library. A row names only rows above it, so that imports point
 // downwards. Fakes are for tests: no row names them.
@@ -239,17 +245,63 @@ var folders = []struct {
 	{"agent/config", []string{"model", "agent/hooks", "agent/internal/yamlstruct", "internal/engines/engine", "internal/engines/builtin", "internal/text/spelling"}},
 	{"agent/setup", []string{"model", "agent/config", "internal/engines/handback", "internal/engines/engine", "internal/engines/builtin"}},
 	{"agent/telemetry", []string{"model"}},
-	{"agent/state", []string{"model", "upgrade", "internal/engines/builtin", "internal/rules/operation"}},
-	{"agent/plan/internal/steplog", []string{"model"}},
-	{"agent/plan/internal/layout", []string{"model"}},
-	{"agent/plan/internal/facts", []string{
-		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
-		"internal/rules/operation",
+	{states + "txn", []string{"model", "internal/rules/operation"}},
+	{states + "primary", []string{"model", "upgrade", states + "txn", "internal/rules/operation"}},
+	{states + "backups", []string{
+		"model", states + "primary", states + "txn", "internal/engines/builtin", "internal/rules/operation",
 	}},
-	{"agent/plan/internal/disruption", []string{"model", "upgrade", "agent/plan/internal/facts"}},
+	{states + "major", []string{"model", states + "primary", states + "txn", "internal/rules/operation"}},
+	{states + "rollout", []string{"model", "upgrade", states + "major", states + "txn"}},
+	{states + "standby", []string{"model", "upgrade", states + "primary", states + "txn"}},
+	{states + "topology", []string{"model", states + "txn", "internal/rules/operation"}},
+	{states + "document", []string{
+		"model", states + "backups", states + "rollout", states + "standby", states + "topology", states + "txn",
+		"internal/engines/builtin",
+	}},
+	{states + "majorundo", []string{
+		"model", "upgrade", states + "backups", states + "major", states + "primary", states + "rollout",
+		states + "txn", "internal/rules/operation",
+	}},
+	{states + "members", []string{"model", "upgrade", states + "major", states + "txn", "internal/rules/operation"}},
+	{states + "noderequests", []string{"model", states + "rollout", states + "txn", "internal/rules/operation"}},
+	{states + "steps", []string{
+		"model", "upgrade", states + "backups", states + "major", states + "primary", states + "rollout",
+		states + "standby", states + "topology", states + "txn", "internal/rules/operation",
+	}},
+	{"agent/state", []string{
+		"model", "upgrade", states + "backups", states + "document", states + "major", states + "majorundo",
+		states + "members", states + "noderequests", states + "primary", states + "rollout", states + "standby",
+		states + "steps", states + "topology", states + "txn", "internal/rules/operation",
+	}},
+	{"agent/plan/internal/layout", []string{"model"}},
+	{"agent/plan/internal/steplog", []string{"model"}},
+	{"agent/plan/internal/facts", []string{
+		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog",
+	}},
+	{topics + "health", []string{
+		"model", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/steplog", "internal/rules/operation",
+	}},
+	{topics + "topology", []string{"model", "upgrade", "agent/plan/internal/facts"}},
+	{"agent/plan/internal/disruption", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "topology",
+	}},
+	{topics + "positions", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "health", "internal/rules/election",
+	}},
+	{topics + "replication", []string{"model", "upgrade", "agent/plan/internal/facts"}},
+	{topics + "successor", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "positions",
+		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
+	}},
+	{topics + "survey", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "positions", "agent/plan/internal/steplog",
+		"internal/rules/election",
+	}},
 	{"agent/plan", []string{
-		"model", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
-		"agent/plan/internal/disruption", "internal/rules/election", "internal/rules/operation",
+		"model", "upgrade", "agent/plan/internal/disruption", "agent/plan/internal/facts", topics + "health",
+		topics + "positions", topics + "replication", topics + "successor", topics + "survey", topics + "topology",
+		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
+		"internal/rules/operation",
 	}},
 	{"agent/cluster", []string{"model", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{"model", "agent/text"}},
@@ -480,6 +532,10 @@ var (
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
 		"internal/rules/operation",
+		states + "txn", states + "primary", states + "backups", states + "major", states + "rollout",
+		states + "standby", states + "topology", states + "document", states + "majorundo", states + "members",
+		states + "noderequests", states + "steps", topics + "health", topics + "topology", topics + "positions",
+		topics + "replication", topics + "successor", topics + "survey",
 	}
 )
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -60,7 +61,7 @@ func New(c *facts.Cluster) *Budget {
 		}
 	}
 	for id := range c.State.NodeRequests {
-		if c.RequestBegun(id) {
+		if health.RequestBegun(c, id) {
 			b.Take(id, "")
 		}
 	}
@@ -122,14 +123,14 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	n, _ := c.Node(node)
 	n = c.Unit(n, slot)
 	nodes, taken := b.beside(n, purpose)
-	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !c.Serves(n) {
+	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !health.Serves(c, n) {
 		return gate
 	}
 	if purpose == Repair {
 		return upgrade.Room(c.State, taken, node)
 	}
 	if purpose == Update {
-		nodes = c.ExcuseLaterTiers(nodes, n, b.starts...)
+		nodes = ExcuseLaterTiers(c, nodes, n, b.starts...)
 	}
 	gate := upgrade.Budget(c.Policy.MaxUnavailable, model.PartDatabase, nodes, nil, node)
 	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))
@@ -159,7 +160,7 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 		}
 		for j := range o.View.Status.Services {
 			svc := &o.View.Status.Services[j]
-			if o.ID() != n.ID() && (b.isGoing(o.ID(), svc.Slot) || c.IsLeftStopped(*o, *svc)) {
+			if o.ID() != n.ID() && (b.isGoing(o.ID(), svc.Slot) || isLeftStopped(c, *o, *svc)) {
 				taken[o.ID()], svc.Instance.Healthy = true, false
 				o.Carried = o.Carried || b.isGoing(o.ID(), svc.Slot) // it needs no remedy
 				o.Down = cmp.Or(o.Down, "Ferryman is restarting service "+svc.Slot)
@@ -174,7 +175,7 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purpose) upgrade.Gate {
 	c := b.c
 	anyDown := slices.ContainsFunc(nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && o.Down != "" })
-	applies := purpose == Request || purpose == Update && anyDown && c.Serves(n) && c.PrimaryHealthy()
+	applies := purpose == Request || purpose == Update && anyDown && health.Serves(c, n) && health.PrimaryHealthy(c)
 	if !applies || n.Slot != c.State.Primary.Slot || c.State.Accepted == nil {
 		return upgrade.Gate{}
 	}
@@ -205,4 +206,43 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)
 	}
 	return upgrade.Gate{}
+}
+
+// ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
+// which the rollout will update after the unit n. That update may be their repair, but a start gets
+// its chance first, including the starts that this pass has admitted.
+func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, admitted ...model.Step) []upgrade.Node {
+	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
+	later := func(s model.ServiceStatus) bool {
+		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
+	}
+	for i, o := range nodes {
+		active := o.View.Reachable && o.Member.Want == model.WantActive
+		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && facts.AnyService(o, later) &&
+			!facts.AnyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) &&
+			!isRecovering(c, o, admitted) {
+			nodes = slices.Clone(nodes)
+			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
+		}
+	}
+	return nodes
+}
+
+// isRecovering reports whether a service of n is making progress, or has had less than StallAfter
+// since its first start in this outage. A freeze can delay that start for any time.
+func isRecovering(c *facts.Cluster, n upgrade.Node, admitted []model.Step) bool {
+	return health.IsMakingProgress(c, n) || facts.AnyService(n, func(svc model.ServiceStatus) bool {
+		for _, st := range c.Steps.Starts(n.ID(), svc.Slot) {
+			if !st.Since.Before(n.View.DownSince) {
+				return c.Now.Sub(st.Since) < facts.StallAfter
+			}
+		}
+		return slices.ContainsFunc(admitted, func(st model.Step) bool { return st.Node == n.ID() && st.Service == svc.Slot })
+	})
+}
+
+// isLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
+func isLeftStopped(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
+	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != model.WantLeaving &&
+		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-facts.StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
 }

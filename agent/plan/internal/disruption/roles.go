@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -16,17 +17,17 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	peer := func(match func(facts.Placed) bool) (facts.Placed, bool) {
 		return c.FirstPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Runs() && match(o) })
 	}
-	inWave, _ := c.InWave(p)
+	inWave, _ := topology.InWave(c, p)
 	mayJoin := purpose == Update && p.Traits.Grouped && (inWave || !c.IsUpdatingService(node, slot))
 	together := func(o facts.Placed) bool {
-		member, _ := c.InWave(o)
+		member, _ := topology.InWave(c, o)
 		return mayJoin && member && o.Group != p.Group && upgrade.Room(c.State, map[model.NodeID]bool{o.Node: true}, node).Open()
 	}
 	starting, anyStarting := c.FirstPlaced(b.isRecovering)
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })
 	_, hasCopy := peer(func(o facts.Placed) bool { return o.Group == p.Group })
 	switch {
-	case !placed && !c.DatabaseUp(): // it may still hold the node ID that it had
+	case !placed && !topology.DatabaseUp(c): // it may still hold the node ID that it had
 		return upgrade.Closed("group", "a node group has no healthy member")
 	case !placed:
 		return b.AdmitRegrouping()
@@ -34,12 +35,12 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 		return upgrade.Gate{}
 	case anyStarting && keepsData(p):
 		return upgrade.Closed("budget", "%s", starting.Problem())
-	case c.IsStalledClient(p) && c.DatabaseUp() && roleDegraded:
+	case topology.IsStalledClient(c, p) && topology.DatabaseUp(c) && roleDegraded:
 		return upgrade.Closed("budget", "%s is not stopped, because it may still recover and no other service "+
 			"of its role could take its clients", p.Name())
-	case !p.MayServe() || c.DatabaseDown():
+	case !p.MayServe() || topology.DatabaseDown(c):
 		return upgrade.Gate{}
-	case c.HoldsData(p) && !hasCopy:
+	case topology.HoldsData(c, p) && !hasCopy:
 		return upgrade.Closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
 	case b.regrouping:
 		return upgrade.Closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
@@ -98,7 +99,7 @@ func (b *Budget) mayBeCause(p, o facts.Placed) bool {
 	// An engine asks for the restart of an arbitrator that has lost sight of a running member.
 	unseen := p.Traits.Arbitrates && len(p.Status.Instance.Upkeep) > 0 && p.Healthy() &&
 		o.Observed && o.Traits.Grouped && o.Status.Instance.Unobservable != ""
-	return c.RestartAdmits(p, o) || unseen || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
+	return topology.RestartAdmits(c, p, o) || unseen || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
 }
 
 // isRecovering reports whether p is a member of a group that is starting and makes progress,

@@ -1,7 +1,6 @@
 package facts
 
 import (
-	"slices"
 	"time"
 
 	"ferryman/model"
@@ -53,39 +52,6 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 		"and reinstall the previous version if the new one does not start"
 }
 
-// ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
-// which the rollout will update after the unit n. That update may be their repair, but a start gets
-// its chance first, including the starts that this pass has admitted.
-func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node, admitted ...model.Step) []upgrade.Node {
-	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
-	later := func(s model.ServiceStatus) bool {
-		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
-	}
-	for i, o := range nodes {
-		active := o.View.Reachable && o.Member.Want == model.WantActive
-		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && anyService(o, later) &&
-			!anyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) &&
-			!c.isRecovering(o, admitted) {
-			nodes = slices.Clone(nodes)
-			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
-		}
-	}
-	return nodes
-}
-
-// isRecovering reports whether a service of n is making progress, or has had less than StallAfter
-// since its first start in this outage. A freeze can delay that start for any time.
-func (c *Cluster) isRecovering(n upgrade.Node, admitted []model.Step) bool {
-	return c.isMakingProgress(n) || anyService(n, func(svc model.ServiceStatus) bool {
-		for _, st := range c.Steps.Starts(n.ID(), svc.Slot) {
-			if !st.Since.Before(n.View.DownSince) {
-				return c.Now.Sub(st.Since) < StallAfter
-			}
-		}
-		return slices.ContainsFunc(admitted, func(st model.Step) bool { return st.Node == n.ID() && st.Service == svc.Slot })
-	})
-}
-
 // UnreachableFor returns how long this leader has had no response from n, counting at most from
 // when n joined.
 func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
@@ -113,26 +79,6 @@ func (c *Cluster) IsOverdue(n upgrade.Node) bool {
 // IsDead reports whether n is overdue and is neither in maintenance nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
 	return n.Member.Want == model.WantActive && c.IsOverdue(n)
-}
-
-// Serves reports whether stopping n could take anything from the cluster. An unhealthy database
-// serves while it replicates, accepts writes or cannot be observed, and a fenced one until another
-// accepts writes.
-func (c *Cluster) Serves(n upgrade.Node) bool {
-	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
-}
-
-// IsLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
-func (c *Cluster) IsLeftStopped(n upgrade.Node, svc model.ServiceStatus) bool {
-	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != model.WantLeaving &&
-		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
-}
-
-// RequestBegun reports whether a pending restart or reinit has taken the node out of service, which
-// the node's status may not show yet.
-func (c *Cluster) RequestBegun(id model.NodeID) bool {
-	r, ok := c.State.NodeRequests[id]
-	return ok && c.Steps.Ran(id, r.FirstStep, model.OpDrain, model.OpStop, model.OpClone)
 }
 
 // IsFailing reports whether a node has had an unhealthy service for StallAfter.

@@ -1,8 +1,8 @@
 // Package facts derives read-only facts about a cluster from the replicated state, the leader's
 // view and the time. It cannot make decisions: the planner's proposals are not visible from here.
 //
-// Cluster has the facts that several rules share. Election and Rollout group those of one
-// topic. Facts that come from the step history are in package steplog.
+// Cluster has the facts that every topic needs, and the packages below this one add those of one
+// topic each. Facts that come from the step history are in package steplog.
 package facts
 
 import (
@@ -62,8 +62,7 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 			Leader:   id == v.Self,
 			Primary:  s.Primary.Epoch > 0 && s.Primary.Node == id,
 			Carried:  c.IsUpdating(id),
-			Settings: c.settingsUnder(s.Primary.Node, id),
-			Rejected: c.whyRejected(id),
+			Settings: c.SettingsUnder(s.Primary.Node, id),
 		}
 		for _, svc := range n.View.Status.Services {
 			if len(svc.Traits.Tiers) > 0 { // empty until the engine has reported
@@ -81,19 +80,19 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 	slices.SortFunc(c.Nodes, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
 	})
-	c.Staying = filter(c.Nodes, func(n *upgrade.Node) bool {
+	c.Staying = Filter(c.Nodes, func(n *upgrade.Node) bool {
 		return n.Member.Want != model.WantLeaving
 	})
-	c.Serving = filter(c.Staying, func(n *upgrade.Node) bool {
+	c.Serving = Filter(c.Staying, func(n *upgrade.Node) bool {
 		return !n.Member.Witness && len(n.Member.Services) > 0
 	})
 	c.findSpares()
 	return c
 }
 
-// filter returns the nodes for which keep is true. Nodes are large and usually all are kept, so
+// Filter returns the nodes for which keep is true. Nodes are large and usually all are kept, so
 // the result may share memory with nodes and must not be modified.
-func filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node {
+func Filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node {
 	for i := len(nodes) - 1; i >= 0; i-- {
 		if !keep(&nodes[i]) {
 			nodes = slices.Concat(nodes[:i], nodes[i+1:])
@@ -181,4 +180,41 @@ func Backoff(failures int) time.Duration {
 		return 0
 	}
 	return min(time.Minute, time.Second<<min(failures-1, 6))
+}
+
+// ReportGrace is how long a restarted primary waits for the positions of members that are expected
+// back shortly. It is also the pause after a failed switchover before the next automatic one.
+const ReportGrace = 5 * time.Second
+
+// SurveyPatience is how long a promotion waits for a replica that has stopped responding.
+const SurveyPatience = 2 * time.Second
+
+// SyncsAcrossZones reports whether database.syncAcrossZones is in effect under the given primary.
+// It is not if the other zones have too few members, because every commit would block.
+func (c *Cluster) SyncsAcrossZones(primary model.NodeID) bool {
+	s, remote := &c.State, 0
+	if s.Accepted == nil || !s.Accepted.Document.Database.SyncAcrossZones {
+		return false
+	}
+	for id, m := range s.Members {
+		serves := len(m.Services) > 0 && !m.Witness && m.Want != model.WantLeaving
+		if serves && s.Settings(id).Synchronous() && c.inOtherZone(id, primary) {
+			remote++
+		}
+	}
+	return remote >= s.Accepted.Document.Database.Confirms()
+}
+
+func (c *Cluster) inOtherZone(a, b model.NodeID) bool {
+	zoneA, zoneB := c.State.Members[a].Zone, c.State.Members[b].Zone
+	return zoneA != "" && zoneB != "" && zoneA != zoneB
+}
+
+// SettingsUnder returns the settings that apply to a member under the given primary.
+func (c *Cluster) SettingsUnder(primary, id model.NodeID) model.NodeSettings {
+	settings := c.State.Settings(id)
+	if id != primary && c.SyncsAcrossZones(primary) && !c.inOtherZone(id, primary) {
+		settings.NeverSynchronous = true
+	}
+	return settings
 }

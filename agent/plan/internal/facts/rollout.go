@@ -26,7 +26,7 @@ func (r Rollout) Nodes() []upgrade.Node {
 	if r.Part == model.PartAgents {
 		nodes = r.c.Staying
 	}
-	return filter(nodes, func(n *upgrade.Node) bool {
+	return Filter(nodes, func(n *upgrade.Node) bool {
 		return n.Suffrage != "" && (r.Part == model.PartAgents || !r.c.State.Major.Holds(n.ID()))
 	})
 }
@@ -138,14 +138,4 @@ func (r Rollout) IdleFor(since time.Time) time.Duration {
 		since = Later(since, r.c.View.Nodes[id].Moved)
 	}
 	return r.c.Elapsed(since)
-}
-
-// UnreadableBy returns the version that has written a service's data, if version cannot read them.
-// A preflight says that only about the last complete version.
-func (c *Cluster) UnreadableBy(version string, node model.NodeID, slot string) string {
-	if !c.SinglePrimary || slot != c.State.Primary.Slot || version == "" ||
-		version != c.State.Complete[model.PartDatabase].Target.Version {
-		return ""
-	}
-	return c.Steps.OneWayWriter(node, slot)
 }

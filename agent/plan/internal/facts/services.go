@@ -5,13 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
-
-// CrashWindow is the period within which restarts of a service count as a crash loop.
-const CrashWindow = 10 * time.Minute
 
 // StallAfter is how long loading, recovery or copying may show no progress before it counts as
 // stalled.
@@ -19,7 +15,7 @@ const StallAfter = 30 * time.Second
 
 // AllRunning reports whether every service that n reports is up and responding.
 func AllRunning(n upgrade.Node) bool {
-	return !anyService(n, func(svc model.ServiceStatus) bool { return !svc.Up() || !svc.Instance.Running })
+	return !AnyService(n, func(svc model.ServiceStatus) bool { return !svc.Up() || !svc.Instance.Running })
 }
 
 // Services yields the services that nodes last reported, each after its node. Both are large, and
@@ -36,13 +32,9 @@ func Services(nodes []upgrade.Node) iter.Seq2[*upgrade.Node, *model.ServiceStatu
 	}
 }
 
-func anyService(n upgrade.Node, match func(model.ServiceStatus) bool) bool {
+func AnyService(n upgrade.Node, match func(model.ServiceStatus) bool) bool {
 	return slices.ContainsFunc(n.View.Status.Services, match)
 }
-
-// HasExited reports whether a service was started and is no longer up. It is false after a reboot
-// of the host, and before the agent has inspected the service.
-func HasExited(svc model.ServiceStatus) bool { return !svc.Up() && svc.Unit.StartID != "" }
 
 // IsLoading reports whether an instance is still loading or copying its data, and so has no
 // position yet.
@@ -51,7 +43,7 @@ func IsLoading(in model.Instance) bool { return in.Work != nil && in.History == 
 // NothingInstalled reports whether no database has ever been installed on n.
 func NothingInstalled(n upgrade.Node) bool {
 	return n.View.Known &&
-		!anyService(n, func(svc model.ServiceStatus) bool { return svc.Up() || !svc.Selected.Equal(model.Target{}) })
+		!AnyService(n, func(svc model.ServiceStatus) bool { return svc.Up() || !svc.Selected.Equal(model.Target{}) })
 }
 
 // HasDrifted reports whether a service differs from the cluster's version or parameters although no
@@ -62,49 +54,49 @@ func (c *Cluster) HasDrifted(svc model.ServiceStatus) bool {
 		!svc.Selected.Equal(model.Target{}) && !upgrade.Selects(svc, complete.Target)
 }
 
-// CrashLoop returns how often a service was restarted within CrashWindow, and how much longer its
-// next start is delayed because of that.
-func (c *Cluster) CrashLoop(node model.NodeID, svc model.ServiceStatus) (restarts int, delay time.Duration) {
-	if svc.Unit.StartID == "" || c.wasShutDown(node, svc) { // without an ID, the host has just booted
-		return 0, 0
-	}
-	var last time.Time
-	for _, st := range c.Steps.CrashRestarts(node, svc) {
-		if c.Now.Sub(st.Outcome.Ended) < CrashWindow {
-			restarts++
-			last = st.Outcome.Ended
-		}
-	}
-	return restarts, max(0, Backoff(restarts-1)-c.Now.Sub(last))
+// ServiceOn returns the last reported status of the replicated service on n.
+func (c *Cluster) ServiceOn(n upgrade.Node) model.ServiceStatus {
+	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	return svc
 }
 
-// wasShutDown reports whether a service has exited cleanly, as in a restart by hand. Only an engine
-// that fences by shutting down is trusted to tell that from a crash.
-func (c *Cluster) wasShutDown(node model.NodeID, svc model.ServiceStatus) bool {
-	return svc.Traits.FenceStops && !svc.Up() && svc.Unit.Result == "success" &&
-		!steplog.Failed(c.Steps.LastClosed(node, svc.Slot, model.OpStart, 0))
+// LiveInstance returns the last reported instance of the replicated service on n. live is true if
+// the report is current: n is reachable, and the instance is running and has loaded its data.
+func (c *Cluster) LiveInstance(n upgrade.Node) (in model.Instance, live bool) {
+	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+	return svc.Instance, ok && n.View.Reachable && svc.Instance.Running && !IsLoading(svc.Instance)
 }
 
-// WhyDown returns the most specific known cause of a service being down, or "". The exit status
-// comes last, because some servers exit with 0 after a fatal error.
-func (c *Cluster) WhyDown(node model.NodeID, svc model.ServiceStatus) string {
-	start := c.Steps.Starts(node, svc.Slot).LastClosed()
-	switch result := svc.Unit.Result; {
-	case steplog.Failed(start):
-		return model.Brief(start.Outcome.Reason)
-	case svc.Instance.LastError != "":
-		return model.Brief(svc.Instance.LastError)
-	case result == "success":
-		return "its process exited with status 0; see the server's log"
-	case result != "":
-		return "its process exited (" + result + "); see the server's log"
-	}
-	return ""
+// PrimaryService returns the last reported status of the recorded primary's service.
+func (c *Cluster) PrimaryService() model.ServiceStatus {
+	svc, _ := c.View.Nodes[c.State.Primary.Node].Status.Service(c.State.Primary.Slot)
+	return svc
 }
 
-// isMakingProgress reports whether a service on n is loading, recovering or copying data and has
-// advanced recently.
-func (c *Cluster) isMakingProgress(n upgrade.Node) bool {
-	return n.View.Reachable && c.Now.Sub(n.View.Moved) < StallAfter &&
-		anyService(n, func(svc model.ServiceStatus) bool { return svc.Instance.Work != nil })
+// PrimaryName returns the name of the recorded primary.
+func (c *Cluster) PrimaryName() string { return c.Name(c.State.Primary.Node) }
+
+// PrimaryReachable reports whether the primary's agent responds to the leader.
+func (c *Cluster) PrimaryReachable() bool { return c.View.Nodes[c.State.Primary.Node].Reachable }
+
+// AutomaticFailover reports whether the desired state asks for automatic failover.
+func (c *Cluster) AutomaticFailover() bool {
+	return c.SinglePrimary && c.State.FailoverMode() == model.FailoverAutomatic
+}
+
+// LeaseEnforced reports whether the primary is fenced when its lease expires.
+func (c *Cluster) LeaseEnforced() bool {
+	return c.State.Primary.Lease != nil && c.State.Primary.Lease.Enforced
+}
+
+// LeaseTTL returns the lease length in the desired state, which must have been accepted.
+func (c *Cluster) LeaseTTL() model.Duration {
+	return c.State.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL
+}
+
+// MayBeServing reports whether an instance is alive, cannot be queried, and is not known to be
+// read-only.
+func MayBeServing(in model.Instance) bool {
+	return in.Running && in.Unobservable != "" &&
+		(in.Writable || in.Role != model.RoleReplica && !in.Fenced)
 }

@@ -187,8 +187,8 @@ func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter 
 	return r
 }
 
-// CostlyCloneFailures returns the clones of a service that ran for a minute or more and then failed,
-// since its last successful clone and under the current primary.
+// CostlyCloneFailures returns the clones of a service that ran for a minute or more and then
+// failed, since its last successful clone and under the current primary.
 func (l Log) CostlyCloneFailures(node model.NodeID, service string) Attempts {
 	done := l.lastDone(node, service, model.OpClone)
 	return slices.DeleteFunc(l.Attempts(node, service, model.OpClone, 0), func(st model.Step) bool {

@@ -1,4 +1,5 @@
-package facts
+// Package successor says to which node a switchover can go, and what it would cost.
+package successor
 
 import (
 	"cmp"
@@ -8,6 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
@@ -23,17 +28,25 @@ const (
 	longArchiveBacklog = 10 // files
 )
 
-// Successor returns the best switchover candidate for a primary that is to run target, or why there
+// Best returns the best switchover candidate for a primary that is to run target, or why there
 // is none.
-func (c *Cluster) Successor(target model.Target) (to upgrade.Node, why string, ok bool) {
-	return upgrade.Successor(c.Nodes, c.State.Primary, c.PrimaryService(), target)
+func Best(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
+	return bestOf(c, slices.Clone(c.Nodes), target)
 }
 
-// LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the
+// bestOf is Best among nodes, which it modifies.
+func bestOf(c *facts.Cluster, nodes []upgrade.Node, target model.Target) (upgrade.Node, string, bool) {
+	for i := range nodes {
+		nodes[i].Rejected = whyRejected(c, nodes[i].ID())
+	}
+	return upgrade.Successor(nodes, c.State.Primary, c.PrimaryService(), target)
+}
+
+// BestLossless is Best for a switchover that no operator has asked for. Unless the
 // primary is failing or the policy consents, there is none if that would lose what only the primary
 // has.
-func (c *Cluster) LosslessSuccessor(target model.Target) (to upgrade.Node, why string, ok bool) {
-	to, why, ok = c.Successor(target)
+func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
+	to, why, ok = Best(c, target)
 	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
 			strings.Join(svc.Instance.Unreplicated, ", "), to.Name()), false
@@ -42,24 +55,24 @@ func (c *Cluster) LosslessSuccessor(target model.Target) (to upgrade.Node, why s
 }
 
 // CanSwitchOver reports whether there is a replica that could eventually replace n.
-func (c *Cluster) CanSwitchOver(n upgrade.Node, target model.Target) bool {
+func CanSwitchOver(c *facts.Cluster, n upgrade.Node, target model.Target) bool {
 	can := len(c.Serving) > 1 && slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
 		return !other.Primary && other.Settings.Promotable()
 	})
 	if n.Primary && !can {
-		_, _, can = c.Successor(target)
+		_, _, can = Best(c, target)
 	}
 	return can
 }
 
-// SwitchoverCandidate returns the node to which a requested switchover could begin now, or why
+// ForRequest returns the node to which a requested switchover could begin now, or why
 // there is none. If named is set, only that node is considered.
-func (c *Cluster) SwitchoverCandidate(named model.NodeID) (model.NodeID, string) {
+func ForRequest(c *facts.Cluster, named model.NodeID) (model.NodeID, string) {
 	primary := c.PrimaryService()
 	_, member := c.State.Members[named]
 	switch {
-	case c.RoleChange() != "":
-		return "", "a " + c.RoleChange() + " is in progress"
+	case health.RoleChange(c) != "":
+		return "", "a " + health.RoleChange(c) + " is in progress"
 	case !c.PrimaryReachable() || !primary.Instance.Writable:
 		return "", "the primary is unreachable or not accepting writes"
 	case named != "" && !member:
@@ -73,21 +86,21 @@ func (c *Cluster) SwitchoverCandidate(named model.NodeID) (model.NodeID, string)
 			nodes[i].Down = "its " + r.Command() + " is pending"
 		}
 	}
-	to, why, _ := upgrade.Successor(nodes, c.State.Primary, primary, primary.Selected)
+	to, why, _ := bestOf(c, nodes, primary.Selected)
 	return to.ID(), why
 }
 
 // SwitchoverJustFailed reports whether a fence, verify or other step of the primary rule failed on
 // one of nodes within ReportGrace.
-func (c *Cluster) SwitchoverJustFailed(nodes ...model.NodeID) bool {
+func SwitchoverJustFailed(c *facts.Cluster, nodes ...model.NodeID) bool {
 	return slices.ContainsFunc(nodes, func(id model.NodeID) bool {
-		return c.Steps.PrimaryRuleFailedAfter(id, c.Now.Add(-ReportGrace))
+		return c.Steps.PrimaryRuleFailedAfter(id, c.Now.Add(-facts.ReportGrace))
 	})
 }
 
 // StandingBlocker returns a node's blocker that is also a warning, such as an invalid
 // configuration. It lasts until an operator acts. It never prevents leaving an unhealthy primary.
-func (c *Cluster) StandingBlocker(id model.NodeID) string {
+func StandingBlocker(c *facts.Cluster, id model.NodeID) string {
 	node := c.View.Nodes[id]
 	svc, _ := node.Status.Service(c.State.Primary.Slot)
 	for _, why := range svc.Instance.Blockers {
@@ -102,18 +115,18 @@ func (c *Cluster) StandingBlocker(id model.NodeID) string {
 // WhySwitchoverBlocksCommits returns why commits would block after a switchover to the given node,
 // or "": the new primary would need the old one as a synchronous replica, and the old one cannot
 // restart before its archive backlog is cleared. A primary that rejects writes is exempt.
-func (c *Cluster) WhySwitchoverBlocksCommits(to model.NodeID) string {
+func WhySwitchoverBlocksCommits(c *facts.Cluster, to model.NodeID) string {
 	primary := c.PrimaryService()
 	in := primary.Instance
-	if why := c.whyZonesBlockCommits(to); why != "" && in.Refuses == "" {
+	if why := whyZonesBlockCommits(c, to); why != "" && in.Refuses == "" {
 		return why
 	}
-	problem := c.archiveProblem(in)
+	problem := archiveProblem(c, in)
 	if problem == "" || !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
 		return ""
 	}
 	need := c.State.Accepted.Document.Database.Guarantees()
-	left := c.syncReplicasAfter(to, c.View)
+	left := syncReplicasAfter(c, to, c.View)
 	if left >= need {
 		return ""
 	}
@@ -125,7 +138,7 @@ func (c *Cluster) WhySwitchoverBlocksCommits(to model.NodeID) string {
 
 // NeedsOldPrimaryToCommit reports whether a switchover to the given node would shut down a primary
 // without which commits block. A replica whose agent is stopping may not follow the new primary.
-func (c *Cluster) NeedsOldPrimaryToCommit(to model.NodeID) bool {
+func NeedsOldPrimaryToCommit(c *facts.Cluster, to model.NodeID) bool {
 	primary := c.PrimaryService()
 	if !primary.Traits.FenceStops || c.State.Accepted == nil {
 		return false
@@ -135,18 +148,18 @@ func (c *Cluster) NeedsOldPrimaryToCommit(to model.NodeID) bool {
 	maps.DeleteFunc(staying.Nodes, func(id model.NodeID, _ model.NodeView) bool {
 		return c.State.Members[id].Want == model.WantMaintenance
 	})
-	return c.syncReplicasAfter(to, staying) < c.State.Accepted.Document.Database.Guarantees()
+	return syncReplicasAfter(c, to, staying) < c.State.Accepted.Document.Database.Guarantees()
 }
 
 // archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".
-func (c *Cluster) archiveProblem(in model.Instance) string {
+func archiveProblem(c *facts.Cluster, in model.Instance) string {
 	if in.Detail == nil || in.Detail.Archive == nil {
 		return ""
 	}
 	switch a := in.Detail.Archive; {
 	case a.Waiting > 0 && !a.Failed.IsZero():
 		return "is failing"
-	case a.Waiting > 1 && c.Now.Sub(Later(a.Last, c.State.Primary.Since)) >= archiveStallAfter:
+	case a.Waiting > 1 && c.Now.Sub(facts.Later(a.Last, c.State.Primary.Since)) >= archiveStallAfter:
 		return "is stalled" // a single file may just have been completed on an idle database
 	case a.Waiting >= longArchiveBacklog:
 		return "is behind"
@@ -155,39 +168,39 @@ func (c *Cluster) archiveProblem(in model.Instance) string {
 }
 
 // CandidateRejection returns why a switchover's closed preflight rules its node out, or "".
-func (c *Cluster) CandidateRejection(check *model.Step) string {
+func CandidateRejection(c *facts.Cluster, check *model.Step) string {
 	switch o := check.Outcome; {
 	case len(o.Result.Blockers) > 0:
 		return c.Name(check.Node) + " cannot serve as the primary: " + strings.Join(o.Result.Blockers, "; ")
-	case !o.Done() && check.Attempt >= MaxAttempts:
+	case !o.Done() && check.Attempt >= facts.MaxAttempts:
 		return "the preflight check on " + c.Name(check.Node) + " failed: " + o.Reason
 	}
 	return ""
 }
 
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
-func (c *Cluster) whyRejected(id model.NodeID) string {
-	why := cmp.Or(c.StandingBlocker(c.State.Primary.Node), c.WhySwitchoverBlocksCommits(id), c.whyNotRetried(id))
+func whyRejected(c *facts.Cluster, id model.NodeID) string {
+	why := cmp.Or(StandingBlocker(c, c.State.Primary.Node), WhySwitchoverBlocksCommits(c, id), whyNotRetried(c, id))
 	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
-		return c.CandidateRejection(last)
+		return CandidateRejection(c, last)
 	}
 	return why
 }
 
 // whyNotRetried returns why an aborted switchover is not repeated with the given candidate yet, or
 // "". Each attempt interrupts writes, and another candidate gets its turn first.
-func (c *Cluster) whyNotRetried(id model.NodeID) string {
-	aborted := c.Steps.AbortedFences(c.Now.Add(-CrashWindow))
+func whyNotRetried(c *facts.Cluster, id model.NodeID) string {
+	aborted := c.Steps.AbortedFences(c.Now.Add(-health.CrashWindow))
 	if len(aborted) == 0 || c.PrimaryService().Instance.Refuses != "" {
 		return ""
 	}
-	last, delay := aborted.Last(), ReportGrace<<min(2*(len(aborted)-1), 6)
+	last, delay := aborted.Last(), facts.ReportGrace<<min(2*(len(aborted)-1), 6)
 	if steplog.Failed(c.Steps.LastClosed(id, last.Service, model.OpVerify, last.ID)) {
-		delay += ReportGrace
+		delay += facts.ReportGrace
 	}
 	if next := last.Outcome.Ended.Add(delay); c.Now.Before(next) {
 		return fmt.Sprintf("the last switchover was aborted (see `ferryman events`), and the next attempt is at %s; "+
-			"to try now, run `ferryman switchover`", Clock(next))
+			"to try now, run `ferryman switchover`", facts.Clock(next))
 	}
 	return ""
 }
@@ -195,19 +208,19 @@ func (c *Cluster) whyNotRetried(id model.NodeID) string {
 // IsStoppedForSwitchover reports whether a service is down, or about to be, because its engine
 // fences by shutting down (Traits.FenceStops). Nothing may start it until the switchover has been
 // committed or aborted.
-func (c *Cluster) IsStoppedForSwitchover(n upgrade.Node, svc model.ServiceStatus) bool {
+func IsStoppedForSwitchover(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	sw := c.State.Switchover
-	return c.isSwitchingFrom(n) && sw.Back == "" && sw.Slot == svc.Slot && svc.Traits.FenceStops &&
+	return isSwitchingFrom(c, n) && sw.Back == "" && sw.Slot == svc.Slot && svc.Traits.FenceStops &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpFence, sw.FirstStep)) > 0
 }
 
 // IsBeingRestored reports whether n is the primary of an aborted switchover. Its database is
 // brought back as it was, whatever a rollout wants of it.
-func (c *Cluster) IsBeingRestored(n upgrade.Node) bool {
-	return c.isSwitchingFrom(n) && c.State.Switchover.Back != ""
+func IsBeingRestored(c *facts.Cluster, n upgrade.Node) bool {
+	return isSwitchingFrom(c, n) && c.State.Switchover.Back != ""
 }
 
-func (c *Cluster) isSwitchingFrom(n upgrade.Node) bool {
+func isSwitchingFrom(c *facts.Cluster, n upgrade.Node) bool {
 	sw := c.State.Switchover
 	return sw != nil && !sw.Committed && sw.From == n.ID()
 }
@@ -215,11 +228,11 @@ func (c *Cluster) isSwitchingFrom(n upgrade.Node) bool {
 // OldPrimaryMayHaveRegressed reports whether the old primary of sw has not been writable since it
 // was last started, so that it may have less than it once wrote. An unfence does not count: it does
 // not make a restarted server writable.
-func (c *Cluster) OldPrimaryMayHaveRegressed(sw *model.Switchover) bool {
+func OldPrimaryMayHaveRegressed(c *facts.Cluster, sw *model.Switchover) bool {
 	start := c.Steps.UnpromotedStart(sw.From, sw.Slot)
 	if written := c.View.Written; written.Epoch == c.State.Primary.Epoch {
 		// The first condition covers a start by hand, which leaves no step.
-		return sw.Began.Sub(written.At) > ReportGrace || start != nil && !written.At.After(start.Outcome.Ended)
+		return sw.Began.Sub(written.At) > facts.ReportGrace || start != nil && !written.At.After(start.Outcome.Ended)
 	}
 	return start != nil || c.Steps.RestartedSince(c.Steps.LastSuccess(sw.From, sw.Slot, model.OpPromote))
 }
@@ -227,16 +240,46 @@ func (c *Cluster) OldPrimaryMayHaveRegressed(sw *model.Switchover) bool {
 // BetterCandidate returns why another node has or may have more than both the candidate of sw and
 // the old primary, whose data end at final, or "". The primary had then restarted with less than it
 // wrote.
-func (c *Cluster) BetterCandidate(sw *model.Switchover, final model.Result) string {
+func BetterCandidate(c *facts.Cluster, sw *model.Switchover, final model.Result) string {
 	to, _ := c.Node(sw.To)
 	most, _ := c.LiveInstance(to)
-	if !c.IsAhead(most, instanceAt(final.Place())) {
-		most = instanceAt(final.Place())
+	if !positions.IsAhead(c, most, positions.InstanceAt(final.Place())) {
+		most = positions.InstanceAt(final.Place())
 	}
-	v := c.compareWithReplicas(sw.To, most, !c.OldPrimaryMayHaveRegressed(sw))
+	v := positions.CompareWithReplicas(c, sw.To, most, !OldPrimaryMayHaveRegressed(c, sw))
 	if v.Outcome == election.Promote && v.Node != sw.To {
 		return fmt.Sprintf("node %s is ahead of both the switchover candidate and the old primary %s (fenced at %s)",
 			c.Name(v.Node), c.Name(sw.From), final.Place())
 	}
 	return v.Reason
+}
+
+// syncReplicasAfter counts the replicas in v, not including the current primary, that would confirm
+// the commits of to.
+func syncReplicasAfter(c *facts.Cluster, to model.NodeID, v model.View) (count int) {
+	if !c.State.Accepted.Document.Database.SyncAcrossZones {
+		count, _ = model.Report{State: c.State, View: v}.SyncReplicas(c.PrimaryService(), to)
+		return count
+	}
+	for id, n := range v.Nodes { // the primary's report describes another set of replicas
+		svc, _ := n.Status.Service(c.State.Primary.Slot)
+		if id != to && n.Reachable && svc.Instance.Streaming && !n.Stalled() && c.SettingsUnder(to, id).Synchronous() {
+			count++
+		}
+	}
+	return count
+}
+
+// whyZonesBlockCommits returns why too few replicas in other zones would confirm the commits of to,
+// even with the current primary as one of them, or "".
+func whyZonesBlockCommits(c *facts.Cluster, to model.NodeID) string {
+	if !c.SyncsAcrossZones(to) || !c.PrimaryService().Instance.Writable {
+		return ""
+	}
+	left := syncReplicasAfter(c, to, c.View) + layout.Number(c.SettingsUnder(to, c.State.Primary.Node).Synchronous())
+	if left >= c.State.Accepted.Document.Database.Guarantees() {
+		return ""
+	}
+	return "commits would block after a switchover to " + c.Name(to) + ", because too few replicas outside " +
+		"its zone are streaming (database.syncAcrossZones); bring them back"
 }

@@ -1,4 +1,4 @@
-package facts
+package survey
 
 import (
 	"cmp"
@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 )
@@ -18,11 +20,11 @@ func (e Election) DataLoss(winner model.NodeID) string {
 	i := slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })
 	h := e.Answers[i]
 	var recorded string
-	if w := e.c.State.Written; e.c.IsAhead(instanceAt(w.Place()), answered(h)) {
-		recorded = e.c.lossSince(w, h.Place())
+	if w := e.c.State.Written; positions.IsAhead(e.c, positions.InstanceAt(w.Place()), answered(h)) {
+		recorded = lossSince(e.c, w, h.Place())
 	}
 	return cmp.Or(
-		e.c.ObservedLoss(h.Place()),
+		ObservedLoss(e.c, h.Place()),
 		recorded,
 		e.unreplicatedWrites(h),
 		e.writesOnPassedOverReplica(h),
@@ -35,15 +37,15 @@ func (e Election) DataLoss(winner model.NodeID) string {
 func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 	c := e.c
 	h := e.Answers[slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })]
-	at := c.position(answered(h))
+	at := positions.Of(c, answered(h))
 	// A replica that has restarted may have come back with less than it confirmed.
-	witnesses := Tally(e.Answers, func(o model.Held) bool {
+	witnesses := facts.Tally(e.Answers, func(o model.Held) bool {
 		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 && o.History == h.History &&
 			o.Position <= h.Position && e.KeptRunning(o.Node)
 	})
 	required := c.State.Required()
-	if !c.requiresDurability() || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
-		slices.ContainsFunc(c.reached(), func(p election.Position) bool { return p.Ahead(at) }) {
+	if !positions.RequiresDurability(c) || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
+		slices.ContainsFunc(positions.Reached(c), func(p election.Position) bool { return p.Ahead(at) }) {
 		return ""
 	}
 	return acknowledgedWritesKept(h.History)
@@ -67,7 +69,7 @@ func acknowledgedWritesKept(history string) string {
 
 // KeptAcknowledgedWrites reports whether the failover to an epoch recorded the statement of
 // KeepsAcknowledgedWrites for a history. Without that event, a loss is assumed to be possible.
-func (c *Cluster) KeptAcknowledgedWrites(epoch uint64, history string) bool {
+func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool {
 	return slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
 		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))
 	})
@@ -75,9 +77,9 @@ func (c *Cluster) KeptAcknowledgedWrites(epoch uint64, history string) bool {
 
 // ObservedLoss describes the writes that the leader saw on the primary and that a successor at the
 // given place lacks, or returns "".
-func (c *Cluster) ObservedLoss(at model.Place) string { return c.lossSince(c.View.Written, at) }
+func ObservedLoss(c *facts.Cluster, at model.Place) string { return lossSince(c, c.View.Written, at) }
 
-func (c *Cluster) lossSince(w model.Written, at model.Place) string {
+func lossSince(c *facts.Cluster, w model.Written, at model.Place) string {
 	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || w.History == at.History && w.Position <= at.Position {
 		return ""
 	}
@@ -87,14 +89,14 @@ func (c *Cluster) lossSince(w model.Written, at model.Place) string {
 			model.DistanceText(at.History, w.Position-at.Position), c.PrimaryName(), at)
 	}
 	return fmt.Sprintf("data loss: %s (last seen at %s) are MISSING on the new primary; "+
-		"any that %s still has will be preserved on its host when it rejoins", lost, Clock(w.At), c.PrimaryName())
+		"any that %s still has will be preserved on its host when it rejoins", lost, facts.Clock(w.At), c.PrimaryName())
 }
 
 // UnknownLoss describes a possible loss of writes that this leader never observed.
-func (c *Cluster) UnknownLoss() string {
+func UnknownLoss(c *facts.Cluster) string {
 	return fmt.Sprintf("possible data loss: the last writes of %s may be MISSING; the amount is unknown "+
 		"because the current Raft leader, elected at %s, never saw that node accept writes",
-		c.PrimaryName(), Clock(c.View.Since))
+		c.PrimaryName(), facts.Clock(c.View.Since))
 }
 
 // unreplicatedWrites describes what the old primary reported beyond h in the same history.
@@ -112,7 +114,7 @@ func (e Election) unreplicatedWrites(h model.Held) string {
 // writesOnPassedOverReplica describes what a replica that is never promoted has beyond h.
 func (e Election) writesOnPassedOverReplica(h model.Held) string {
 	for _, other := range e.Answers {
-		if !e.c.State.Settings(other.Node).Promotable() && e.c.IsAhead(answered(other), answered(h)) {
+		if !e.c.State.Settings(other.Node).Promotable() && positions.IsAhead(e.c, answered(other), answered(h)) {
 			return "data loss: writes that reached only " + e.c.Name(other.Node) +
 				" (excluded from promotion by nodeSettings) are MISSING"
 		}
@@ -127,13 +129,13 @@ func (e Election) unobservedWrites(h model.Held) string {
 	if c.View.Written.Epoch == c.State.Primary.Epoch {
 		return ""
 	}
-	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o model.Held) bool { return c.IsAhead(answered(o), answered(h)) })
+	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o model.Held) bool { return positions.IsAhead(c, answered(o), answered(h)) })
 	primaryAnswered := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
-		return o.Node == c.State.Primary.Node && !c.IsAhead(answered(h), answered(o))
+		return o.Node == c.State.Primary.Node && !positions.IsAhead(c, answered(h), answered(o))
 	})
-	synchronous := Tally(c.State.Holders(), e.hasAnswered)
+	synchronous := facts.Tally(c.State.Holders(), e.hasAnswered)
 	if required := c.State.Required(); mostAdvanced && (primaryAnswered || required > 0 && synchronous >= required) {
 		return ""
 	}
-	return c.UnknownLoss()
+	return UnknownLoss(c)
 }

@@ -1,35 +1,29 @@
-package facts
+// Package positions compares how much data the instances have. A "history" is a PostgreSQL timeline
+// or a Redis replication ID; a "position" is an LSN or a replication offset.
+package positions
 
 import (
 	"math"
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
 
-// This file compares how much data the instances have. A "history" is a PostgreSQL timeline or a
-// Redis replication ID; a "position" is an LSN or a replication offset.
-
-// ReportGrace is how long a restarted primary waits for the positions of members that are expected
-// back shortly. It is also the pause after a failed switchover before the next automatic one.
-const ReportGrace = 5 * time.Second
-
-// SurveyPatience is how long a promotion waits for a replica that has stopped responding.
-const SurveyPatience = 2 * time.Second
-
-// instanceAt returns an instance that has data up to a place, for comparisons.
-func instanceAt(at model.Place) model.Instance {
+// InstanceAt returns an instance that has data up to a place, for comparisons.
+func InstanceAt(at model.Place) model.Instance {
 	return model.Instance{Initialised: true, History: at.History, Position: at.Position}
 }
 
-func (c *Cluster) position(in model.Instance) election.Position {
+func Of(c *facts.Cluster, in model.Instance) election.Position {
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
 	at := election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
 		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
-	if at.Order == 0 && history != "" && c.mayBeFromLostPromotion(in) {
+	if at.Order == 0 && history != "" && mayBeFromLostPromotion(c, in) {
 		at.Order = math.MaxInt
 	}
 	return at
@@ -38,7 +32,7 @@ func (c *Cluster) position(in model.Instance) election.Position {
 // mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
 // promotion that reported no result: its node has written on that history, or is the primary and
 // has lost it in a crash. A history on which a node was fenced was begun by hand.
-func (c *Cluster) mayBeFromLostPromotion(in model.Instance) bool {
+func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	own := c.PrimaryService().Instance
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
 	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position > last.Args.Position {
@@ -52,24 +46,11 @@ func (c *Cluster) mayBeFromLostPromotion(in model.Instance) bool {
 }
 
 // IsAhead reports whether a has more than b of what this cluster's primaries wrote.
-func (c *Cluster) IsAhead(a, b model.Instance) bool { return c.position(a).Ahead(c.position(b)) }
-
-// ServiceOn returns the last reported status of the replicated service on n.
-func (c *Cluster) ServiceOn(n upgrade.Node) model.ServiceStatus {
-	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-	return svc
-}
-
-// LiveInstance returns the last reported instance of the replicated service on n. live is true if
-// the report is current: n is reachable, and the instance is running and has loaded its data.
-func (c *Cluster) LiveInstance(n upgrade.Node) (in model.Instance, live bool) {
-	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-	return svc.Instance, ok && n.View.Reachable && svc.Instance.Running && !IsLoading(svc.Instance)
-}
+func IsAhead(c *facts.Cluster, a, b model.Instance) bool { return Of(c, a).Ahead(Of(c, b)) }
 
 // PrimaryInstance returns the primary's instance with the highest position that it is known to have
 // reached. Unproven data count, so that a primary does not yield to a replica that lacks them.
-func (c *Cluster) PrimaryInstance() model.Instance {
+func PrimaryInstance(c *facts.Cluster) model.Instance {
 	in := c.PrimaryService().Instance
 	in.Position += uint64(in.Unproven)
 	in.Position = c.Steps.ProvenPosition(c.State.Primary.Node, in)
@@ -78,27 +59,27 @@ func (c *Cluster) PrimaryInstance() model.Instance {
 
 // IsAheadOfPrimary reports whether n has more data than a primary that is not writable. Such a node
 // may replace the primary although it does not replicate from it.
-func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
-	primary := c.PrimaryInstance()
+func IsAheadOfPrimary(c *facts.Cluster, n upgrade.Node) bool {
+	primary := PrimaryInstance(c)
 	in, live := c.LiveInstance(n)
 	// A fence may have stopped the primary; some engines then read the position from disk.
 	known := primary.Running || c.PrimaryService().Traits.TellsDown && primary.History != ""
-	return live && known && !primary.Writable && c.IsAhead(in, primary)
+	return live && known && !primary.Writable && IsAhead(c, in, primary)
 }
 
 // AnyReplicaAheadOf reports whether a replica was last known to have data beyond a place.
-func (c *Cluster) AnyReplicaAheadOf(at model.Place) bool {
+func AnyReplicaAheadOf(c *facts.Cluster, at model.Place) bool {
 	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
-		return !n.Primary && !n.Member.Lost && c.IsAhead(c.ServiceOn(n).Instance, instanceAt(at))
+		return !n.Primary && !n.Member.Lost && IsAhead(c, c.ServiceOn(n).Instance, InstanceAt(at))
 	})
 }
 
-// contender returns n as a node of an election, at the position of in.
-func (c *Cluster) contender(n upgrade.Node, in model.Instance) election.Node {
+// Contender returns n as a node of an election, at the position of in.
+func Contender(c *facts.Cluster, n upgrade.Node, in model.Instance) election.Node {
 	svc := c.ServiceOn(n)
 	_, live := c.LiveInstance(n)
 	e := election.NewNode(n.Member, n.Settings, svc)
-	e.Position, e.Primary, e.Excluded = c.position(in), n.Primary, e.Excluded && !n.Primary
+	e.Position, e.Primary, e.Excluded = Of(c, in), n.Primary, e.Excluded && !n.Primary
 	e.Synchronous = slices.Contains(c.State.Holders(), n.ID())
 	e.Stopped, e.Updating, e.Leader = !live, n.Carried, n.Leader
 	if r := c.State.Rollout; r.Open() { // its promotion would rule out a rollback
@@ -108,9 +89,9 @@ func (c *Cluster) contender(n upgrade.Node, in model.Instance) election.Node {
 	return e
 }
 
-// reached returns the positions that the primary or a replica was last known to have.
-func (c *Cluster) reached() (all []election.Position) {
-	if c.prefersAvailability() {
+// Reached returns the positions that the primary or a replica was last known to have.
+func Reached(c *facts.Cluster) (all []election.Position) {
+	if prefersAvailability(c) {
 		return nil
 	}
 	// The very last position can lie inside a WAL record that an ordinary crash left unfinished.
@@ -118,47 +99,47 @@ func (c *Cluster) reached() (all []election.Position) {
 	seen.Position = seen.Previous
 	for _, w := range []model.Written{c.State.Written, seen} {
 		if w.Epoch == c.State.Primary.Epoch {
-			all = append(all, c.position(instanceAt(w.Place())))
+			all = append(all, Of(c, InstanceAt(w.Place())))
 		}
 	}
 	for _, n := range c.Nodes {
 		if !n.Primary && !n.Member.Lost {
-			all = append(all, c.position(c.ServiceOn(n).Instance))
+			all = append(all, Of(c, c.ServiceOn(n).Instance))
 		}
 	}
 	return all
 }
 
-// compareWithReplicas holds an election between the running replicas and holder, which has the data
+// CompareWithReplicas holds an election between the running replicas and holder, which has the data
 // of the read-only primary up to own. Unless those are intact, they may have regressed.
-func (c *Cluster) compareWithReplicas(holder model.NodeID, own model.Instance, intact bool) election.Verdict {
+func CompareWithReplicas(c *facts.Cluster, holder model.NodeID, own model.Instance, intact bool) election.Verdict {
 	var e election.Evidence
 	// The failover that chose the primary has already judged the nodes that it passed over.
 	judged := c.State.Primary.History == "" && !c.Steps.PrimaryRestartedInEpoch()
 	if !intact && !judged {
-		e.Reached = c.reached()
+		e.Reached = Reached(c)
 	}
 	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
-		node := c.contender(n, in)
+		node := Contender(c, n, in)
 		switch {
 		case n.ID() == holder:
-			node.Position, node.Primary, node.Candidate = c.position(own), true, true
+			node.Position, node.Primary, node.Candidate = Of(c, own), true, true
 		case !live || n.Primary || n.Member.Witness || n.Member.Lost || in.Unobservable != "" && in.History == "":
 			continue
 		case judged && (node.Excluded || c.Steps.LastPromotionFailed(n.ID())):
 			node.Candidate, node.Excluded, node.Dispensable = false, false, true
 		default:
-			node.Candidate = node.Candidate && c.IsAhead(in, own)
+			node.Candidate = node.Candidate && IsAhead(c, in, own)
 		}
 		node.Replicates = true
 		e.Nodes = append(e.Nodes, node)
 	}
 	// A replica was chosen with enough evidence or with consent, so a better one needs neither
 	// again.
-	policy := c.electionPolicy()
+	policy := ElectionPolicy(c)
 	policy.Consent = judged && !c.Steps.PrimaryWasPromotedLast()
-	if c.prefersAvailability() && !c.LeaseEnforced() {
+	if prefersAvailability(c) && !c.LeaseEnforced() {
 		policy.Required = 0
 	}
 	return election.Decide(e, policy)
@@ -166,23 +147,23 @@ func (c *Cluster) compareWithReplicas(holder model.NodeID, own model.Instance, i
 
 // ComparePrimary decides whether the read-only primary, or a replica that is ahead of it, may be
 // made writable. A primary that was fenced and has kept running cannot have lost data.
-func (c *Cluster) ComparePrimary() election.Verdict {
-	in := c.PrimaryInstance()
-	return c.compareWithReplicas(c.State.Primary.Node, in, in.Fenced && in.Role == model.RolePrimary)
+func ComparePrimary(c *facts.Cluster) election.Verdict {
+	in := PrimaryInstance(c)
+	return CompareWithReplicas(c, c.State.Primary.Node, in, in.Fenced && in.Role == model.RolePrimary)
 }
 
 // PrimaryMayReopen reports whether no replica has or may have data that the primary must wait for.
-func (c *Cluster) PrimaryMayReopen() bool {
-	_, absent := c.AbsentReplicaAhead()
-	return !absent && c.ComparePrimary() == election.Verdict{Outcome: election.Promote, Node: c.State.Primary.Node}
+func PrimaryMayReopen(c *facts.Cluster) bool {
+	_, absent := AbsentReplicaAhead(c)
+	return !absent && ComparePrimary(c) == election.Verdict{Outcome: election.Promote, Node: c.State.Primary.Node}
 }
 
-// electionPolicy returns what a promotion may lose without an operator's consent. With required
+// ElectionPolicy returns what a promotion may lose without an operator's consent. With required
 // durability that is nothing, even while commits are not known to be synchronous.
-func (c *Cluster) electionPolicy() election.Policy {
+func ElectionPolicy(c *facts.Cluster) election.Policy {
 	var p election.Policy
 	s := c.State
-	switch required := c.requiresDurability(); {
+	switch required := RequiresDurability(c); {
 	case required && s.Primary.SyncReplicas == 0: // the primary was promoted with the desired count
 		s.Primary.SyncReplicas, s.Asynchronous, p.Unconfirmed = s.Accepted.Document.Database.Guarantees(), nil, true
 	case !required && s.Accepted != nil:
@@ -193,20 +174,20 @@ func (c *Cluster) electionPolicy() election.Policy {
 }
 
 // prefersAvailability reports whether writes are meant to go on without absent replicas.
-func (c *Cluster) prefersAvailability() bool {
+func prefersAvailability(c *facts.Cluster) bool {
 	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Durability == model.DurabilityPreferred
 }
 
-// requiresDurability reports whether durability is required and the engine can provide it. Any node
+// RequiresDurability reports whether durability is required and the engine can provide it. Any node
 // can tell, because a new leader may never have heard from the primary.
-func (c *Cluster) requiresDurability() bool {
+func RequiresDurability(c *facts.Cluster) bool {
 	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Guarantees() > 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.Can(model.OpSync) })
 }
 
 // ExpectedReplica returns the name of a member that has not reported its position and is likely to
 // do so shortly, or "". Its host may be booting with the others, or its database may be starting.
-func (c *Cluster) ExpectedReplica() string {
+func ExpectedReplica(c *facts.Cluster) string {
 	for _, n := range c.Nodes {
 		_, live := c.LiveInstance(n)
 		if live || n.Primary || n.Member.Witness || n.Member.Lost || len(n.Member.Services) == 0 ||
@@ -215,9 +196,9 @@ func (c *Cluster) ExpectedReplica() string {
 		}
 		away := c.UnreachableFor(n)
 		if n.View.Reachable {
-			away = c.Elapsed(Later(outSince(n), n.Member.Joined))
+			away = c.Elapsed(facts.Later(outSince(n), n.Member.Joined))
 		}
-		if away < ReportGrace {
+		if away < facts.ReportGrace {
 			return n.Name()
 		}
 	}
@@ -226,7 +207,7 @@ func (c *Cluster) ExpectedReplica() string {
 
 // AbsentReplicaAhead returns a member that is known to be ahead of the primary and is expected to
 // respond again.
-func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
+func AbsentReplicaAhead(c *facts.Cluster) (upgrade.Node, bool) {
 	for _, n := range c.Serving {
 		in, live := c.LiveInstance(n)
 		if live || n.Primary || !n.Settings.Promotable() {
@@ -236,8 +217,8 @@ func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 			in.History, in.Position = at.History, at.Position
 		}
 		justSilent := !n.View.Reachable && in.Running && in.Role == model.RoleReplica &&
-			c.UnreachableFor(n) < SurveyPatience
-		if (justSilent || c.startsBesideRestartedPrimary(n)) && in.History != "" && c.IsAhead(in, c.PrimaryInstance()) {
+			c.UnreachableFor(n) < facts.SurveyPatience
+		if (justSilent || startsBesideRestartedPrimary(c, n)) && in.History != "" && IsAhead(c, in, PrimaryInstance(c)) {
 			return n, true
 		}
 	}
@@ -246,25 +227,19 @@ func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 
 // startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too
 // and knows its position from disk.
-func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
+func startsBesideRestartedPrimary(c *facts.Cluster, n upgrade.Node) bool {
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && c.ServiceOn(n).Traits.TellsDown &&
-		(c.IsUpdateRunning(n) || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
-}
-
-// IsUpdateRunning reports whether a rollout is updating n's database and will start it. That can
-// take minutes.
-func (c *Cluster) IsUpdateRunning(n upgrade.Node) bool {
-	return c.Updates()[n.ID()].Part == model.PartDatabase && !c.Rollout(model.PartDatabase).HoldsUpdates()
+		(health.IsUpdateRunning(c, n) || c.Elapsed(facts.Later(outSince(n), n.View.Moved)) < facts.StallAfter)
 }
 
 // outSince returns since when n's database has been unable to report its position. A replica is
 // unhealthy for as long as it has no primary, which can be long before it stops.
-func outSince(n upgrade.Node) time.Time { return Later(n.View.DownSince, n.View.StoppedAt) }
+func outSince(n upgrade.Node) time.Time { return facts.Later(n.View.DownSince, n.View.StoppedAt) }
 
 // PrimaryOnForeignHistory reports whether the primary's data are on a history that no promotion by
 // this cluster can have started. An engine that does not read its history from disk may invent one
 // at every start, so it is not judged.
-func (c *Cluster) PrimaryOnForeignHistory() bool {
+func PrimaryOnForeignHistory(c *facts.Cluster) bool {
 	svc := c.PrimaryService()
 	history := svc.Instance.History
 	if !svc.Traits.TellsDown || c.State.Primary.History == "" || history == "" || c.State.Order(history) > 0 {
@@ -274,4 +249,14 @@ func (c *Cluster) PrimaryOnForeignHistory() bool {
 		return false // a crash has undone the promotion of the restored copy
 	}
 	return !c.Steps.PromotionMayExplain(history)
+}
+
+// UnreadableBy returns the version that has written a service's data, if version cannot read them.
+// A preflight says that only about the last complete version.
+func UnreadableBy(c *facts.Cluster, version string, node model.NodeID, slot string) string {
+	if !c.SinglePrimary || slot != c.State.Primary.Slot || version == "" ||
+		version != c.State.Complete[model.PartDatabase].Target.Version {
+		return ""
+	}
+	return c.Steps.OneWayWriter(node, slot)
 }

@@ -8,9 +8,6 @@ import (
 	"ferryman/upgrade"
 )
 
-// An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
-// those that should be running, so that repair and rollouts need not know about the others.
-
 // Placed is a placement with what is known of its service.
 type Placed struct {
 	model.Placement
@@ -150,61 +147,6 @@ func (c *Cluster) AnyPlaced(match func(Placed) bool) bool {
 	return slices.ContainsFunc(c.Placed, match)
 }
 
-// IsInTopology reports whether a service is placed on n.
-func (c *Cluster) IsInTopology(n upgrade.Node) bool {
-	return c.AnyPlaced(func(p Placed) bool { return p.Node == n.ID() })
-}
-
-// HasHealthyPeer reports whether another member of p's group is known to have the data.
-func (c *Cluster) HasHealthyPeer(p Placed) bool {
-	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() && o.Healthy() })
-}
-
-// HoldsData reports whether p belongs to a group that may have data.
-func (c *Cluster) HoldsData(p Placed) bool {
-	return p.Traits.Grouped && p.Stage != model.StageAnnounced && c.State.Topology.GroupExists(p.Group)
-}
-
-// MayHaveOnlyCopy reports whether p may have data that no healthy service has.
-func (c *Cluster) MayHaveOnlyCopy(p Placed) bool {
-	return c.State.Topology.Created && c.HoldsData(p) && !c.HasHealthyPeer(p)
-}
-
-// DatabaseUp reports whether every group has a healthy member.
-func (c *Cluster) DatabaseUp() bool {
-	return !c.AnyPlaced(func(p Placed) bool { return c.HoldsData(p) && !p.Healthy() && !c.HasHealthyPeer(p) })
-}
-
-// DatabaseDown reports whether some group is known to have no member that serves.
-func (c *Cluster) DatabaseDown() bool {
-	return c.AnyPlaced(func(p Placed) bool {
-		return c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.Group == p.Group && o.MayServe() })
-	})
-}
-
-// WhyNotSettled returns why not all services are healthy and run the current topology, or "".
-func (c *Cluster) WhyNotSettled() string {
-	if p, ok := c.FirstPlaced(func(p Placed) bool { return p.Runs() && !p.Healthy() }); ok {
-		return p.Problem()
-	}
-	for _, p := range c.Placed {
-		switch m := p.Status.Instance.Membership; {
-		case !p.Runs() || m.Current(c.State.Topology.Generation):
-		case p.Needs(c.State.Topology) == "":
-			return p.Name() +
-				" has not confirmed that it runs the current cluster configuration"
-		default:
-			return p.Name() + " has not loaded the current cluster configuration" + upgrade.Detail(m.Why)
-		}
-	}
-	return ""
-}
-
-// Hosts returns the staying members that declare services, placed or not.
-func (c *Cluster) Hosts() []upgrade.Node {
-	return filter(c.Staying, func(n *upgrade.Node) bool { return len(c.State.Members[n.ID()].Services) > 0 })
-}
-
 // findSpares sets c.Unplaced and c.Spares.
 func (c *Cluster) findSpares() {
 	for _, n := range c.Staying {
@@ -229,48 +171,4 @@ func (c *Cluster) findSpares() {
 			}
 		}
 	}
-}
-
-// IsVacant reports whether p's service is lost forever: its host is dead or has left, or is
-// leaving and has stopped it.
-func (c *Cluster) IsVacant(p Placed) bool {
-	n, member := c.Node(p.Node)
-	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s model.Service) bool {
-		return s.Slot == p.Slot && s.Tier == p.Role
-	})
-	return !member || !declared || n.Member.Lost || c.IsDead(n) ||
-		n.Member.Want == model.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
-}
-
-// WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
-func (c *Cluster) WhyIrreplaceable(p Placed) string {
-	t := c.State.Topology
-	connected, known := c.View.Connected(t, p.ID)
-	switch {
-	case !p.Observed && connected:
-		return "the node's agent is unreachable, but its service is still connected to the database " +
-			"cluster; restart the agent on " + p.Host
-	case c.MayHaveOnlyCopy(p):
-		return "no other member of node group " + p.Group + " is up, so this member may have the only " +
-			"copy of the data; bring one of the group's hosts back"
-	case t.Created && c.HoldsData(p) && !p.Observed && !known:
-		return "the node's agent is unreachable, and no other database service can tell whether the " +
-			"node's service is still running"
-	case t.Created && !c.DatabaseUp() && !p.Pinned:
-		return "the host is not considered lost: the whole database is down, so the host may only be slow to restart"
-	}
-	if n, member := c.Node(p.Node); member && c.IsDead(n) && c.UnreachableFor(n) < c.View.Limits.ReassignAfter.Std() {
-		return fmt.Sprintf("the host may only be rebooting, and has %s to return (cluster.reassign_after); if it "+
-			"is lost, run `ferryman leave %s`", c.View.Limits.ReassignAfter, p.Host)
-	}
-	return ""
-}
-
-// MayOfferSpares reports whether n declares an unplaced service that has not been observed, as when
-// n has just joined.
-func (c *Cluster) MayOfferSpares(n upgrade.Node) bool {
-	return slices.ContainsFunc(c.State.Members[n.ID()].Services, func(svc model.Service) bool {
-		_, placed := c.State.Topology.Find(n.ID(), svc.Slot)
-		return !placed && !slices.ContainsFunc(c.Unplaced, func(s Placed) bool { return s.Node == n.ID() && s.Slot == svc.Slot })
-	})
 }

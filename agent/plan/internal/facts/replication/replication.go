@@ -1,20 +1,20 @@
-package facts
+// Package replication has the facts about synchronous replication and about which copies of the
+// data the cluster can do without.
+package replication
 
 import (
 	"fmt"
 	"slices"
 
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
 
-// This file has the facts about synchronous replication and about which copies of the data the
-// cluster can do without.
-
 // SyncSetting returns the setting that makes an instance wait for as many replicas as count asks
 // for. It returns nil if the desired state leaves that to the database's parameters. Leaving nodes
 // are excluded, so that no write ends up on their disk alone.
-func (c *Cluster) SyncSetting(count func(model.Database) int) *model.Sync {
+func SyncSetting(c *facts.Cluster, count func(model.Database) int) *model.Sync {
 	if !c.SinglePrimary || c.State.Accepted == nil || c.State.Accepted.Document.Database.Durability == "" {
 		return nil
 	}
@@ -32,8 +32,8 @@ func (c *Cluster) SyncSetting(count func(model.Database) int) *model.Sync {
 
 // UnchangedSyncSetting returns the setting that a configure step on a service must carry so that
 // new parameters do not change how many replicas the primary waits for.
-func (c *Cluster) UnchangedSyncSetting(node model.NodeID, service string) *model.Sync {
-	setting := c.SyncSetting(model.Database.Guarantees)
+func UnchangedSyncSetting(c *facts.Cluster, node model.NodeID, service string) *model.Sync {
+	setting := SyncSetting(c, model.Database.Guarantees)
 	if setting == nil || node != c.State.Primary.Node || service != c.State.Primary.Slot {
 		return setting
 	}
@@ -49,9 +49,9 @@ func (c *Cluster) UnchangedSyncSetting(node model.NodeID, service string) *model
 
 // ConfirmingReplicas counts the replicas that can confirm the primary's writes. A replica whose
 // agent alone is unreachable still can; if its host is down, the primary soon stops listing it.
-func (c *Cluster) ConfirmingReplicas() int {
+func ConfirmingReplicas(c *facts.Cluster) int {
 	primary := c.PrimaryService().Instance
-	return Tally(c.Serving, func(n upgrade.Node) bool {
+	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		streaming := svc.Instance.Streaming || !n.View.Reachable || svc.Instance.Unobservable != ""
 		connected := slices.Contains(primary.Replicas, svc.Address) ||
@@ -63,9 +63,9 @@ func (c *Cluster) ConfirmingReplicas() int {
 
 // CaughtUpReplicas counts the staying synchronous replicas that have everything that the primary
 // wrote before its replicas or synchronous settings last changed, and that keep up with it.
-func (c *Cluster) CaughtUpReplicas() int { return c.caughtUpExcept("") }
+func CaughtUpReplicas(c *facts.Cluster) int { return caughtUpExcept(c, "") }
 
-func (c *Cluster) caughtUpExcept(except model.NodeID) int {
+func caughtUpExcept(c *facts.Cluster, except model.NodeID) int {
 	primary := c.PrimaryService().Instance
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return 0 // the primary's position is only a lower bound
@@ -74,17 +74,17 @@ func (c *Cluster) caughtUpExcept(except model.NodeID) int {
 	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
 		needed = w.Previous
 	}
-	return Tally(c.Serving, func(n upgrade.Node) bool {
+	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		in := svc.Instance
 		return ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
-			c.isSynchronous(n) && in.History == primary.History && in.Position >= needed
+			isSynchronous(c, n) && in.History == primary.History && in.Position >= needed
 	})
 }
 
 // isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
 // is in the committed synchronous set, and is not about to leave it.
-func (c *Cluster) isSynchronous(n upgrade.Node) bool {
+func isSynchronous(c *facts.Cluster, n upgrade.Node) bool {
 	s := &c.State
 	if s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, n.ID()) {
 		return false
@@ -94,7 +94,7 @@ func (c *Cluster) isSynchronous(n upgrade.Node) bool {
 
 // WhyAllCopiesNeeded returns why no replica may be removed now, or "". While the primary is
 // unavailable, any replica may have the last copy of an acknowledged write.
-func (c *Cluster) WhyAllCopiesNeeded() string {
+func WhyAllCopiesNeeded(c *facts.Cluster) string {
 	primary := c.PrimaryService().Instance
 	switch {
 	case c.State.Primary.Epoch == 0:
@@ -110,8 +110,8 @@ func (c *Cluster) WhyAllCopiesNeeded() string {
 
 // WhyLastReplica returns why the database of the leaving node n must keep running, or "": other
 // replicas exist, but none of them replicates from the primary yet.
-func (c *Cluster) WhyLastReplica(n upgrade.Node) (why string) {
-	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !AllRunning(n) {
+func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
+	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !facts.AllRunning(n) {
 		return ""
 	}
 	for _, other := range c.Serving {
@@ -132,16 +132,16 @@ func (c *Cluster) WhyLastReplica(n upgrade.Node) (why string) {
 // WhyCopyNeeded returns why n, whose database is down, may not be removed yet, or "". It may have
 // acknowledged writes that too few staying replicas have, until enough of them have caught up with
 // the primary after n disconnected.
-func (c *Cluster) WhyCopyNeeded(n upgrade.Node) string {
-	staying := Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && c.isSynchronous(o) })
+func WhyCopyNeeded(c *facts.Cluster, n upgrade.Node) string {
+	staying := facts.Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && isSynchronous(c, o) })
 	needed := min(c.State.Primary.SyncReplicas, staying)
 	if needed == 0 {
 		return ""
 	}
-	if c.IsConnected(n) {
+	if IsConnected(c, n) {
 		return "the node's database is still replicating from the primary"
 	}
-	if caughtUp := c.caughtUpExcept(n.ID()); caughtUp < needed {
+	if caughtUp := caughtUpExcept(c, n.ID()); caughtUp < needed {
 		return fmt.Sprintf("the node may have acknowledged writes that too few other nodes have (other "+
 			"replicas that have caught up: %d, required: %d)", caughtUp, needed)
 	}
@@ -149,7 +149,7 @@ func (c *Cluster) WhyCopyNeeded(n upgrade.Node) string {
 }
 
 // IsConnected reports whether the primary last listed a service of n among its replicas.
-func (c *Cluster) IsConnected(n upgrade.Node) bool {
+func IsConnected(c *facts.Cluster, n upgrade.Node) bool {
 	replicas := c.PrimaryService().Instance.Replicas
 	return slices.ContainsFunc(n.Member.Services, func(svc model.Service) bool {
 		return slices.Contains(replicas, svc.Address)

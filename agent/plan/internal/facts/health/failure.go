@@ -1,9 +1,10 @@
-package facts
+package health
 
 import (
 	"fmt"
 	"time"
 
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -14,10 +15,10 @@ const promotionGrace = 2 * time.Minute
 
 // LeaseExpiry returns a description if the primary has not renewed its lease in time, or "". The
 // lease must exist.
-func (c *Cluster) LeaseExpiry() string {
+func LeaseExpiry(c *facts.Cluster) string {
 	primary := c.State.Primary
 	// The holder renews at the pace of a shortened lease only after it has learned of the change.
-	quiet := min(c.View.Lease.Quiet.Std(), c.LeaseLengthStableFor())
+	quiet := min(c.View.Lease.Quiet.Std(), LeaseLengthStableFor(c))
 	if c.View.Lease.Epoch != primary.Epoch || quiet < primary.Lease.Length.Std() {
 		return ""
 	}
@@ -27,16 +28,16 @@ func (c *Cluster) LeaseExpiry() string {
 
 // PrimaryFailure returns how the database has failed on the primary n, which still holds its lease.
 // It returns "" if the database is working or should be given more time.
-func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
+func PrimaryFailure(c *facts.Cluster, n upgrade.Node) string {
 	svc, lease := c.PrimaryService(), c.State.Primary.Lease.Length.Std()
-	in, downtime := svc.Instance, c.PrimaryUnhealthyFor()
+	in, downtime := svc.Instance, PrimaryUnhealthyFor(c)
 	switch {
 	case in.Writable && in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2:
 		return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
-	case MayBeServing(in), c.primaryIsComingUp(n, model.OpPromote):
+	case facts.MayBeServing(in), primaryIsComingUp(c, n, model.OpPromote):
 		return ""
-	case c.isMakingProgress(n) && !in.Writable && (IsLoading(in) || !in.Running):
-		if name := c.completeReplica(); name != "" && downtime >= lease {
+	case IsMakingProgress(c, n) && !in.Writable && (facts.IsLoading(in) || !in.Running):
+		if name := completeReplica(c); name != "" && downtime >= lease {
 			return fmt.Sprintf("the primary %s and has been unavailable for %s, while replica %s has "+
 				"all of the primary's data",
 				in.Work, downtime.Round(time.Second), name)
@@ -47,23 +48,23 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case in.Running && in.Writable: // a hung server is not Running, and keeps its last Writable
 		return ""
 	}
-	if regression := c.primaryRegression(n, in); in.Running && regression != "" && !c.PrimaryFollowsStray() {
+	if regression := primaryRegression(c, n, in); in.Running && regression != "" && !PrimaryFollowsStray(c) {
 		return regression
 	}
 	// An update that has broken the primary is rolled back first, which resets its FirstStep.
 	failed, update := c.Steps.FailedPromotions(), c.Updates()[n.ID()]
-	count := Tally(failed, func(st model.Step) bool { return st.ID >= update.FirstStep })
-	if count >= 2*MaxAttempts || count >= MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != model.PartOpen) {
+	count := facts.Tally(failed, func(st model.Step) bool { return st.ID >= update.FirstStep })
+	if count >= 2*facts.MaxAttempts || count >= facts.MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != model.PartOpen) {
 		return "the primary cannot be made writable: " + failed.LastReason()
 	}
 	switch {
-	case c.updateMayRestorePrimary(n):
+	case updateMayRestorePrimary(c, n):
 		return ""
 	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, model.OpStart):
 		return "the primary's database exited and could not be restarted" + upgrade.Detail(svc.Unit.Result)
-	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
+	case HasExited(svc) && primaryKeepsCrashing(c, n, svc):
 		return "the primary's database keeps crashing" + upgrade.Detail(svc.Unit.Result)
-	case c.isMakingProgress(n), c.primaryIsComingUp(n, model.OpStart), c.primaryStalledFor(n) < 2*lease:
+	case IsMakingProgress(c, n), primaryIsComingUp(c, n, model.OpStart), primaryStalledFor(c, n) < 2*lease:
 		return ""
 	}
 	return fmt.Sprintf("the primary has not accepted writes for %s%s",
@@ -73,7 +74,7 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 // updateMayRestorePrimary reports whether an open database update of the primary n, which may have
 // stopped it on purpose, can still bring it back. An update that keeps failing is rolled back or
 // halted, so the primary is given up only once the rollback cannot start it either.
-func (c *Cluster) updateMayRestorePrimary(n upgrade.Node) bool {
+func updateMayRestorePrimary(c *facts.Cluster, n upgrade.Node) bool {
 	update, svc := c.Updates()[n.ID()], c.PrimaryService()
 	if update.Part != model.PartDatabase {
 		return false
@@ -89,10 +90,10 @@ func (c *Cluster) updateMayRestorePrimary(n upgrade.Node) bool {
 		attempts := c.Steps.Attempts(n.ID(), service, op, update.FirstStep)
 		last := attempts.Last()
 		if last == nil || last.Open() {
-			return len(attempts) > MaxAttempts
+			return len(attempts) > facts.MaxAttempts
 		}
 		// A start that succeeded and is needed again was followed by a crash.
-		return len(attempts) >= MaxAttempts && (op == model.OpStart || !last.Outcome.Done())
+		return len(attempts) >= facts.MaxAttempts && (op == model.OpStart || !last.Outcome.Done())
 	}
 	return !exhausted("", model.OpStage) && !exhausted(svc.Slot, model.OpSwitch) &&
 		!exhausted(svc.Slot, model.OpStart)
@@ -100,7 +101,7 @@ func (c *Cluster) updateMayRestorePrimary(n upgrade.Node) bool {
 
 // primaryRegression returns a description if a replica is ahead of the restarted primary, which has
 // therefore lost acknowledged writes in a crash. Otherwise it returns "".
-func (c *Cluster) primaryRegression(n upgrade.Node, in model.Instance) string {
+func primaryRegression(c *facts.Cluster, n upgrade.Node, in model.Instance) string {
 	history := c.State.Primary.History
 	for _, other := range c.Serving {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
@@ -117,7 +118,7 @@ func (c *Cluster) primaryRegression(n upgrade.Node, in model.Instance) string {
 
 // completeReplica returns the name of a promotable replica that has everything the primary was seen
 // to write, or "". With such a replica, nothing is gained by waiting for the primary.
-func (c *Cluster) completeReplica() string {
+func completeReplica(c *facts.Cluster) string {
 	written := c.View.Written
 	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
@@ -133,42 +134,42 @@ func (c *Cluster) completeReplica() string {
 
 // primaryKeepsCrashing reports whether the primary exited soon after recent restarts, or repair is
 // delaying its next start for that reason.
-func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc model.ServiceStatus) bool {
+func primaryKeepsCrashing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	restarts := c.Steps.CrashRestarts(n.ID(), svc)
 	if last := restarts.Last(); last != nil && last.Outcome.Ended.Before(c.State.Primary.Since) {
 		return false // it has been chosen as the best candidate since then
 	}
-	if _, delay := c.CrashLoop(n.ID(), svc); delay > 0 {
+	if _, delay := CrashLoop(c, n.ID(), svc); delay > 0 {
 		return true
 	}
-	recent := Tally(restarts, func(st model.Step) bool {
+	recent := facts.Tally(restarts, func(st model.Step) bool {
 		return st.Rule == model.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute
 	})
-	return recent >= 2 && !c.wasShutDown(n.ID(), svc)
+	return recent >= 2 && !wasShutDown(c, n.ID(), svc)
 }
 
 // primaryIsComingUp reports whether op, a start or promotion, is running on the primary and is not
 // yet overdue.
-func (c *Cluster) primaryIsComingUp(n upgrade.Node, op model.Op) bool {
-	grace := StallAfter
+func primaryIsComingUp(c *facts.Cluster, n upgrade.Node, op model.Op) bool {
+	grace := facts.StallAfter
 	if c.PrimaryService().Instance.Running {
 		grace = promotionGrace
 	}
 	return c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Op == op && st.Node == n.ID() && st.Service == c.State.Primary.Slot &&
-			c.Elapsed(Later(st.Since, n.View.Moved)) < grace
+			c.Elapsed(facts.Later(st.Since, n.View.Moved)) < grace
 	})
 }
 
 // primaryStalledFor returns how long the primary has neither been writable nor made progress. Only
 // the first restart of an outage is progress.
-func (c *Cluster) primaryStalledFor(n upgrade.Node) time.Duration {
-	since := c.Now.Add(-c.PrimaryUnhealthyFor())
+func primaryStalledFor(c *facts.Cluster, n upgrade.Node) time.Duration {
+	since := c.Now.Add(-PrimaryUnhealthyFor(c))
 	for _, st := range c.Steps.Starts(n.ID(), c.State.Primary.Slot) {
 		if st.Outcome.Done() && st.Outcome.Ended.After(since) {
 			since = st.Outcome.Ended
 			break
 		}
 	}
-	return c.Now.Sub(Later(since, n.View.Moved))
+	return c.Now.Sub(facts.Later(since, n.View.Moved))
 }

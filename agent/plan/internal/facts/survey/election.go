@@ -1,4 +1,6 @@
-package facts
+// Package survey evaluates the answers to a failover's survey: which node may be promoted, and
+// which writes it lacks.
+package survey
 
 import (
 	"cmp"
@@ -6,6 +8,8 @@ import (
 	"math"
 	"slices"
 
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
@@ -15,14 +19,14 @@ import (
 // Election chooses a failover's new primary from the positions that the nodes reported after the
 // old primary was fenced.
 type Election struct {
-	c *Cluster
+	c *facts.Cluster
 	f *model.Failover
 	// Answers has the newest answer of each node, the most advanced first.
 	Answers []model.Held
 }
 
-// Election returns the election of the failover in progress.
-func (c *Cluster) Election() Election {
+// New returns the election of the failover in progress.
+func New(c *facts.Cluster) Election {
 	return Election{c: c, f: c.State.Failover, Answers: c.State.Survey()}
 }
 
@@ -38,7 +42,7 @@ func (e Election) hasAnswered(id model.NodeID) bool {
 // Verdict returns the node to promote, or why there is none.
 func (e Election) Verdict() election.Verdict {
 	c, last := e.c, e.c.PrimaryService().Instance
-	evidence, policy := election.Evidence{Reached: c.reached()}, c.electionPolicy()
+	evidence, policy := election.Evidence{Reached: positions.Reached(c)}, positions.ElectionPolicy(c)
 	for _, h := range e.Answers {
 		if n, ok := c.Node(h.Node); ok {
 			evidence.Nodes = append(evidence.Nodes, e.contender(n, h))
@@ -67,7 +71,7 @@ func (e Election) Verdict() election.Verdict {
 func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	c := e.c
 	in, live := c.LiveInstance(n)
-	node := c.contender(n, answered(h))
+	node := positions.Contender(c, n, answered(h))
 	if h.Rank == 3 {
 		node.Order = math.MaxInt
 	}
@@ -118,7 +122,7 @@ func (e Election) promotedByHand(h model.Held) string {
 // regressedSinceAnswer objects to a node that crashed after it answered and came up with less.
 func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 	in, live := e.c.LiveInstance(n)
-	if !live || !e.c.IsAhead(answered(h), in) {
+	if !live || !positions.IsAhead(e.c, answered(h), in) {
 		return ""
 	}
 	for _, st := range e.c.Steps.Attempts(h.Node, e.f.Slot, model.OpPreflight, e.f.Survey) {
@@ -128,7 +132,7 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 	}
 	return fmt.Sprintf("%s was restarted (now with %s) after it reported its replication position, so "+
 		"the failover is waiting for a new report",
-		n.Name(), DataText(in))
+		n.Name(), facts.DataText(in))
 }
 
 // whyInconclusive returns why the answer h does not show which writes in has confirmed, or "".
@@ -161,7 +165,7 @@ func (e Election) beforePromotionPoint(h model.Held) string {
 		return ""
 	}
 	for _, other := range e.Answers {
-		if len(other.Blockers) == 0 && e.c.IsAhead(answered(other), answered(h)) {
+		if len(other.Blockers) == 0 && positions.IsAhead(e.c, answered(other), answered(h)) {
 			return fmt.Sprintf("replica %s has not caught up to the point where %s began, and node %s has more data",
 				e.c.Name(h.Node), model.HistoryText(h.History), e.c.Name(other.Node))
 		}
@@ -175,10 +179,10 @@ func (e Election) behindUnansweredReplica(h model.Held) string {
 	if h.Node != e.f.From || e.f.By != "" {
 		return ""
 	}
-	old := instanceAt(h.Place())
+	old := positions.InstanceAt(h.Place())
 	for _, n := range e.c.Nodes {
 		in, live := e.c.LiveInstance(n)
-		if live && !e.hasAnswered(n.ID()) && !n.Member.Witness && !n.Member.Lost && e.c.IsAhead(in, old) {
+		if live && !e.hasAnswered(n.ID()) && !n.Member.Witness && !n.Member.Lost && positions.IsAhead(e.c, in, old) {
 			return fmt.Sprintf("%s restarted with data up to %s; node %s may be further ahead, but has "+
 				"not confirmed its replication position yet",
 				e.c.Name(h.Node), old.Place(), n.Name())
@@ -191,7 +195,7 @@ func (e Election) behindUnansweredReplica(h model.Held) string {
 // answer.
 func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 	winner, _ := e.c.Node(best)
-	chosen := e.c.contender(winner, model.Instance{})
+	chosen := positions.Contender(e.c, winner, model.Instance{})
 	return slices.ContainsFunc(e.c.Serving, func(n upgrade.Node) bool {
 		_, live := e.c.LiveInstance(n)
 		return live && !n.Primary && n.Settings.Promotable() && !e.hasAnswered(n.ID()) &&
@@ -206,7 +210,7 @@ func (e Election) MayBeAheadOfAnswers(in model.Instance) bool {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
-		return !e.c.IsAhead(in, instanceAt(h.Place()))
+		return !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
 	})
 }
 
@@ -238,8 +242,8 @@ func (e Election) Unanswered() (texts []string) {
 
 // WhyNoFailoverCandidate returns why a failover would not promote another node now, or "". It
 // rehearses the election on a copy of the state, with each node's last status as its answer.
-func (c *Cluster) WhyNoFailoverCandidate() string {
-	v := c.rehearsedElection().Verdict()
+func WhyNoFailoverCandidate(c *facts.Cluster) string {
+	v := rehearsedElection(c).Verdict()
 	n, _ := c.Node(v.Node)
 	switch _, live := c.LiveInstance(n); {
 	case v.Outcome == election.CatchUp:
@@ -253,7 +257,7 @@ func (c *Cluster) WhyNoFailoverCandidate() string {
 	return ""
 }
 
-func (c *Cluster) rehearsedElection() Election {
+func rehearsedElection(c *facts.Cluster) Election {
 	primary := c.State.Primary
 	var answers []model.Step
 	for _, n := range c.Nodes {
@@ -275,11 +279,11 @@ func (c *Cluster) rehearsedElection() Election {
 		})
 	}
 	first := c.State.LastStep + 1
-	trial := *c
+	trial := new(*c)
 	trial.State = steplog.WithCompleted(c.State, answers)
 	trial.State.Failover = &model.Failover{
 		From: primary.Node, Slot: primary.Slot, Proof: "assumed", FirstStep: first, Survey: first,
 	}
 	trial.Steps = steplog.Of(&trial.State, c.View.Nodes)
-	return trial.Election()
+	return New(trial)
 }

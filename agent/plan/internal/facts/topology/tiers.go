@@ -1,9 +1,10 @@
-package facts
+package topology
 
 import (
 	"maps"
 	"slices"
 
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
 
@@ -25,7 +26,7 @@ const (
 // UncoveredService returns a service of n that none of others replaces, or "". A service is not
 // replaced if none of its tier is left, if its group would be too small to ever stop a member, or
 // if the whole group would be in one other zone. A service that reports no group may be in any.
-func (c *Cluster) UncoveredService(n upgrade.Node, others []upgrade.Node) string {
+func UncoveredService(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) string {
 	if len(c.Tiers) < 2 {
 		return ""
 	}
@@ -62,12 +63,12 @@ func (c *Cluster) UncoveredService(n upgrade.Node, others []upgrade.Node) string
 // UnknownGroup returns the name of a node among others that may replace a service of n and does not
 // report its group, or "". Such a service may simply have no group, unless another one of its tier
 // has one or the first tier, which may be the source of that information, is down.
-func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
+func UnknownGroup(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) string {
 	if len(c.Tiers) < 2 {
 		return ""
 	}
 	grouped, firstTierUp := map[string]bool{}, false
-	for node, svc := range Services(c.Nodes) {
+	for node, svc := range facts.Services(c.Nodes) {
 		grouped[svc.Tier] = grouped[svc.Tier] || svc.Instance.Group != ""
 		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.Instance.Healthy
 	}
@@ -75,7 +76,7 @@ func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
 		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {
 			continue
 		}
-		for other, svc := range Services(others) {
+		for other, svc := range facts.Services(others) {
 			if svc.Tier == own.Tier && svc.Instance.Group == "" {
 				return other.Name()
 			}
@@ -84,15 +85,15 @@ func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
 	return ""
 }
 
-// Importance returns how much the cluster needs n, and why if n is Essential.
-func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string) {
+// ImportanceOf returns how much the cluster needs n, and why if n is Essential.
+func ImportanceOf(c *facts.Cluster, n upgrade.Node) (importance Importance, why string) {
 	if len(c.Tiers) < 2 {
 		return Redundant, ""
 	}
 	for _, svc := range n.View.Status.Services {
 		group := svc.Instance.Group
 		peers, sizes := 0, map[string]int{group: 0}
-		for other, peer := range Services(c.Serving) {
+		for other, peer := range facts.Services(c.Serving) {
 			if other.ID() != n.ID() && peer.Tier == svc.Tier {
 				peers++
 				sizes[peer.Instance.Group]++
@@ -104,7 +105,7 @@ func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string)
 		case svc.Traits.MaxDownPerGroup == 0 || group == "":
 		case sizes[group] == 0:
 			return Essential, n.Name() + " has the only copy of the data of node group " + group
-		case c.UncoveredService(n, c.Serving) != "",
+		case UncoveredService(c, n, c.Serving) != "",
 			sizes[group] < slices.Max(slices.Collect(maps.Values(sizes))):
 			importance = Useful
 		}

@@ -1,0 +1,164 @@
+// Package topology says what a database with roles or tiers needs of each of its services.
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
+// those that should be running, so that repair and rollouts need not know about the others.
+
+// IsInTopology reports whether a service is placed on n.
+func IsInTopology(c *facts.Cluster, n upgrade.Node) bool {
+	return c.AnyPlaced(func(p facts.Placed) bool { return p.Node == n.ID() })
+}
+
+// HasHealthyPeer reports whether another member of p's group is known to have the data.
+func HasHealthyPeer(c *facts.Cluster, p facts.Placed) bool {
+	return c.AnyPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() && o.Healthy() })
+}
+
+// HoldsData reports whether p belongs to a group that may have data.
+func HoldsData(c *facts.Cluster, p facts.Placed) bool {
+	return p.Traits.Grouped && p.Stage != model.StageAnnounced && c.State.Topology.GroupExists(p.Group)
+}
+
+// MayHaveOnlyCopy reports whether p may have data that no healthy service has.
+func MayHaveOnlyCopy(c *facts.Cluster, p facts.Placed) bool {
+	return c.State.Topology.Created && HoldsData(c, p) && !HasHealthyPeer(c, p)
+}
+
+// DatabaseUp reports whether every group has a healthy member.
+func DatabaseUp(c *facts.Cluster) bool {
+	return !c.AnyPlaced(func(p facts.Placed) bool { return HoldsData(c, p) && !p.Healthy() && !HasHealthyPeer(c, p) })
+}
+
+// DatabaseDown reports whether some group is known to have no member that serves.
+func DatabaseDown(c *facts.Cluster) bool {
+	return c.AnyPlaced(func(p facts.Placed) bool {
+		return HoldsData(c, p) && !c.AnyPlaced(func(o facts.Placed) bool { return o.Group == p.Group && o.MayServe() })
+	})
+}
+
+// WhyNotSettled returns why not all services are healthy and run the current topology, or "".
+func WhyNotSettled(c *facts.Cluster) string {
+	if p, ok := c.FirstPlaced(func(p facts.Placed) bool { return p.Runs() && !p.Healthy() }); ok {
+		return p.Problem()
+	}
+	for _, p := range c.Placed {
+		switch m := p.Status.Instance.Membership; {
+		case !p.Runs() || m.Current(c.State.Topology.Generation):
+		case p.Needs(c.State.Topology) == "":
+			return p.Name() +
+				" has not confirmed that it runs the current cluster configuration"
+		default:
+			return p.Name() + " has not loaded the current cluster configuration" + upgrade.Detail(m.Why)
+		}
+	}
+	return ""
+}
+
+// Hosts returns the staying members that declare services, placed or not.
+func Hosts(c *facts.Cluster) []upgrade.Node {
+	return facts.Filter(c.Staying, func(n *upgrade.Node) bool { return len(c.State.Members[n.ID()].Services) > 0 })
+}
+
+// IsVacant reports whether p's service is lost forever: its host is dead or has left, or is
+// leaving and has stopped it.
+func IsVacant(c *facts.Cluster, p facts.Placed) bool {
+	n, member := c.Node(p.Node)
+	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s model.Service) bool {
+		return s.Slot == p.Slot && s.Tier == p.Role
+	})
+	return !member || !declared || n.Member.Lost || c.IsDead(n) ||
+		n.Member.Want == model.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
+}
+
+// WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
+func WhyIrreplaceable(c *facts.Cluster, p facts.Placed) string {
+	t := c.State.Topology
+	connected, known := c.View.Connected(t, p.ID)
+	switch {
+	case !p.Observed && connected:
+		return "the node's agent is unreachable, but its service is still connected to the database " +
+			"cluster; restart the agent on " + p.Host
+	case MayHaveOnlyCopy(c, p):
+		return "no other member of node group " + p.Group + " is up, so this member may have the only " +
+			"copy of the data; bring one of the group's hosts back"
+	case t.Created && HoldsData(c, p) && !p.Observed && !known:
+		return "the node's agent is unreachable, and no other database service can tell whether the " +
+			"node's service is still running"
+	case t.Created && !DatabaseUp(c) && !p.Pinned:
+		return "the host is not considered lost: the whole database is down, so the host may only be slow to restart"
+	}
+	if n, member := c.Node(p.Node); member && c.IsDead(n) && c.UnreachableFor(n) < c.View.Limits.ReassignAfter.Std() {
+		return fmt.Sprintf("the host may only be rebooting, and has %s to return (cluster.reassign_after); if it "+
+			"is lost, run `ferryman leave %s`", c.View.Limits.ReassignAfter, p.Host)
+	}
+	return ""
+}
+
+// MayOfferSpares reports whether n declares an unplaced service that has not been observed, as when
+// n has just joined.
+func MayOfferSpares(c *facts.Cluster, n upgrade.Node) bool {
+	return slices.ContainsFunc(c.State.Members[n.ID()].Services, func(svc model.Service) bool {
+		_, placed := c.State.Topology.Find(n.ID(), svc.Slot)
+		return !placed && !slices.ContainsFunc(c.Unplaced, func(s facts.Placed) bool { return s.Node == n.ID() && s.Slot == svc.Slot })
+	})
+}
+
+// IsStalledClient reports whether p serves clients and has only just failed a health check, as it
+// does while the database handles the failure of another service.
+func IsStalledClient(c *facts.Cluster, p facts.Placed) bool {
+	down := c.View.Nodes[p.Node].DownSince
+	return p.Traits.Clients && p.Observed && p.Status.Up() && !p.MayServe() &&
+		!down.IsZero() && c.Now.Sub(down) < facts.StallAfter
+}
+
+// RestartAdmits reports whether o is a replacement that cannot come up before p has been restarted:
+// p distributes the configuration, or serves clients and must learn the address of o's data.
+func RestartAdmits(c *facts.Cluster, p, o facts.Placed) bool {
+	if p.Needs(c.State.Topology) != model.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
+		return false
+	}
+	empty := !o.Status.Instance.Initialised
+	uninstalled := o.Status.Selected.Version == "" && p.Status.Selected.Version != ""
+	if o.Role == p.Role && o.IsStopped() && (uninstalled || len(o.Status.Instance.Blockers) > 0) {
+		return false // p would not work again until o has started
+	}
+	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
+}
+
+// InWave reports whether p's update is taking it down as planned, and whether it has stopped. A
+// wave has at most one member of each group. They all stop before any starts, because a starting
+// member exits when another one stops. A member that fails or refuses to stop has left the wave.
+func InWave(c *facts.Cluster, p facts.Placed) (member, stopped bool) {
+	update, open := c.Updates()[p.Node]
+	last := func(op model.Op) *model.Step {
+		return c.Steps.Attempts(p.Node, p.Slot, op, update.FirstStep).Last()
+	}
+	if !open || update.Service != p.Slot || !p.Traits.Grouped || !p.Observed ||
+		c.State.Format < model.FormatOperations || last(model.OpStart) != nil {
+		return false, false
+	}
+	if stop := last(model.OpStop); stop != nil {
+		return stop.Open() || stop.Outcome.Done(), stop.Outcome.Done()
+	}
+	return p.Healthy(), false
+}
+
+// CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it
+// copies its data from its group.
+func CheckClone(c *facts.Cluster, node model.NodeID, slot string) upgrade.Gate {
+	p, _ := c.PlacedAt(node, slot)
+	if MayHaveOnlyCopy(c, p) {
+		return upgrade.Closed("group", "the files of %s are unusable, but no other member of node group %s is up "+
+			"to copy the data from; start one, or restore a backup", p.Name(), p.Group)
+	}
+	return upgrade.Gate{}
+}
