@@ -18,18 +18,18 @@ import (
 	"ferryman/agent/identity"
 )
 
-// company is an authority that knows nothing of Ferryman: a root, and one between it
+// externalCA is a CA that knows nothing of Ferryman: a root, and an intermediate between it
 // and the certificates.
-type company struct {
+type externalCA struct {
 	root, between *x509.Certificate
 	key           *ecdsa.PrivateKey
 }
 
-func newCompany(t *testing.T, name string) company {
+func newExternalCA(t *testing.T, name string) externalCA {
 	t.Helper()
 	root, rootKey := certify(t, &x509.Certificate{Subject: pkix.Name{CommonName: name}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, nil, nil)
 	between, key := certify(t, &x509.Certificate{Subject: pkix.Name{CommonName: name + " 2026"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, root, rootKey)
-	return company{root: root, between: between, key: key}
+	return externalCA{root: root, between: between, key: key}
 }
 
 func certify(t *testing.T, template, by *x509.Certificate, byKey *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey) {
@@ -56,13 +56,13 @@ func certify(t *testing.T, template, by *x509.Certificate, byKey *ecdsa.PrivateK
 	return c, key
 }
 
-// node is one that the company gave a certificate, with the authorities that it trusts.
-func (c company) node(t *testing.T, name string, trusts ...company) *identity.Identity {
+// node returns an identity with a certificate from c, which trusts the given CAs.
+func (c externalCA) node(t *testing.T, name string, trusts ...externalCA) *identity.Identity {
 	t.Helper()
 	return c.nodeUntil(t, name, time.Time{}, time.Time{}, trusts...)
 }
 
-func (c company) nodeUntil(t *testing.T, name string, began, ends time.Time, trusts ...company) *identity.Identity {
+func (c externalCA) nodeUntil(t *testing.T, name string, began, ends time.Time, trusts ...externalCA) *identity.Identity {
 	t.Helper()
 	uri := identity.Peer{Cluster: "orders", Name: name}.URI()
 	cert, key := certify(t, &x509.Certificate{Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri}, KeyUsage: x509.KeyUsageDigitalSignature, NotBefore: began, NotAfter: ends,
@@ -96,7 +96,7 @@ func (c company) nodeUntil(t *testing.T, name string, began, ends time.Time, tru
 // next and both are trusted.
 func TestAnAuthorityOfTheCompany(t *testing.T) {
 	t.Parallel()
-	old, next, other := newCompany(t, "Example"), newCompany(t, "Example, the next"), newCompany(t, "Other")
+	old, next, other := newExternalCA(t, "Example"), newExternalCA(t, "Example, the next"), newExternalCA(t, "Other")
 	n1 := old.node(t, "n1", old, next)
 	if !n1.Foreign() || n1.Self() != (identity.Peer{Cluster: "orders", Name: "n1"}) {
 		t.Errorf("it is %v, foreign %v", n1.Self(), n1.Foreign())
@@ -139,7 +139,7 @@ func TestWhichAuthorityEndsFirst(t *testing.T) {
 	} {
 		root, rootKey := authority("root", test.root, nil, nil)
 		between, key := authority("between", test.between, root, rootKey)
-		c := company{root: root, between: between, key: key}
+		c := externalCA{root: root, between: between, key: key}
 		id := c.nodeUntil(t, "n1", at(-8), at(test.node), c)
 		if got := id.Above(); got == nil || !got.NotAfter.Equal(at(test.want)) {
 			t.Errorf("%s: got %+v, want the one that ends at %s", test.name, got, at(test.want))
@@ -157,7 +157,7 @@ func TestWhichAuthorityEndsFirst(t *testing.T) {
 // it has to renew that itself.
 func TestWhoSignsForItselfRenewsItself(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, "Example")
+	c := newExternalCA(t, "Example")
 	dir := t.TempDir()
 	_, key, err := identity.NewRequest("n2")
 	if err != nil {

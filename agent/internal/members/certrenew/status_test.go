@@ -24,8 +24,8 @@ func TestStatus(t *testing.T) {
 	failing.failure = renewalFailure{since: at(200 * day), reason: "/tls: no space left on device"}
 	stranger := failing
 	stranger.rejected = true
-	company := certificate{node: "n4", notBefore: began, notAfter: at(120 * day), dir: "/tls", external: true}
-	short := company
+	external := certificate{node: "n4", notBefore: began, notAfter: at(120 * day), dir: "/tls", external: true}
+	short := external
 	short.notAfter = at(24 * time.Hour)
 	under := func(p certificate, life, ends time.Duration) certificate {
 		p.issuer = &x509.Certificate{Subject: pkix.Name{CommonName: "Example 2026"}, NotBefore: at(ends - life), NotAfter: at(ends)}
@@ -49,24 +49,24 @@ func TestStatus(t *testing.T) {
 			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC; other nodes still accept this node by its key" + again}},
 		{"ran out, of a node that nobody knows", stranger, 300 * day, model.Certificate{Overdue: at(200 * day), Refused: true,
 			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC, so other nodes reject this node; run `ferryman certs issue n4` on a member and copy the files to /tls on this host"}},
-		{"a company's, with a third left", company, 80 * day, model.Certificate{}},
-		{"a company's, with a tenth left", company, 108 * day, model.Certificate{}},
-		{"a company's, with a twelfth left", company, 110 * day, model.Certificate{Overdue: at(110 * day),
+		{"an external one, with a third left", external, 80 * day, model.Certificate{}},
+		{"an external one, with a tenth left", external, 108 * day, model.Certificate{}},
+		{"an external one, with a twelfth left", external, 110 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
-		{"a company's, ran out", company, 120 * day, model.Certificate{Overdue: at(110 * day),
+		{"an external one, ran out", external, 120 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expired at 2026-05-01 00:00 UTC; other nodes still accept this node by its key" + renew}},
 		{"of a day, with three hours left", short, 21 * time.Hour, model.Certificate{}},
 		{"of a day, with two hours left", short, 22 * time.Hour, model.Certificate{Overdue: at(22 * time.Hour),
 			Problem: "the node's certificate expires at 2026-01-02 00:00 UTC" + renew}},
-		{"its authority lasts", under(company, 3650*day, 2000*day), 80 * day, model.Certificate{}},
+		{"its authority lasts", under(external, 3650*day, 2000*day), 80 * day, model.Certificate{}},
 		{"its authority ends later, and soon", under(short, 3650*day, 20*day), time.Hour, model.Certificate{Overdue: at(-10 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-01-21 00:00 UTC` + next}},
-		{"its authority ends before it", under(company, 3650*day, 100*day), 69 * day, model.Certificate{Ends: at(100 * day)}},
-		{"its authority ends before it, and soon", under(company, 3650*day, 100*day), 70 * day, model.Certificate{Ends: at(100 * day), Overdue: at(70 * day),
+		{"its authority ends before it", under(external, 3650*day, 100*day), 69 * day, model.Certificate{Ends: at(100 * day)}},
+		{"its authority ends before it, and soon", under(external, 3650*day, 100*day), 70 * day, model.Certificate{Ends: at(100 * day), Overdue: at(70 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-04-11 00:00 UTC` + next}},
-		{"its authority ends with it", under(company, 3650*day, 120*day), 115 * day, model.Certificate{Overdue: at(90 * day),
+		{"its authority ends with it", under(external, 3650*day, 120*day), 115 * day, model.Certificate{Overdue: at(90 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-05-01 00:00 UTC` + next}},
-		{"it ends before its authority, and both soon", under(company, 3650*day, 130*day), 115 * day, model.Certificate{Overdue: at(110 * day),
+		{"it ends before its authority, and both soon", under(external, 3650*day, 130*day), 115 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
 	}
 	for _, test := range tests {
