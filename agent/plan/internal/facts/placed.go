@@ -8,6 +8,9 @@ import (
 	"ferryman/upgrade"
 )
 
+// An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
+// those that should be running, so that repair and rollouts need not know about the others.
+
 // Placed is a placement with what is known of its service.
 type Placed struct {
 	model.Placement

@@ -113,7 +113,7 @@ func checkChange(tx *txn.Tx, d model.Document) error {
 	switch halves := d.Nodes*2 < old.Nodes && d.ConfirmShrink != d.Nodes; {
 	case old.Database.Engine != "" && d.Database.Engine != old.Database.Engine:
 		return txn.Refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
-	case old.Database.Version != "" && d.Database.Version == "" && tx.State.Topology == nil: // see checkRoles
+	case old.Database.Version != "" && d.Database.Version == "" && tx.State.Topology == nil: // see topology.CheckRoles
 		return txn.Refuse("database.version is missing from the new desired state; the cluster currently uses %s",
 			old.Database.Version)
 	case old.Database.Durability != "" && d.Database.Durability == "":

@@ -10,9 +10,6 @@ import (
 	"ferryman/upgrade"
 )
 
-// An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
-// those that should be running, so that repair and rollouts need not know about the others.
-
 // IsInTopology reports whether a service is placed on n.
 func IsInTopology(c *facts.Cluster, n upgrade.Node) bool {
 	return c.AnyPlaced(func(p facts.Placed) bool { return p.Node == n.ID() })
