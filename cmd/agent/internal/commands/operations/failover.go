@@ -31,7 +31,9 @@ With failover.mode manual, Ferryman cannot know whether an unreachable primary s
 accepts writes. To prevent split brain, power off or disconnect its host, then pass
 --primary-is-dead.
 
-To replace a healthy primary without data loss, use "ferryman switchover".`,
+With asynchronous replication, any failover can lose the latest committed writes.
+To replace a healthy primary, use "ferryman switchover", which waits for the
+candidate to catch up.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				r.Node = args[0]

@@ -21,7 +21,10 @@ func switchoverCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "switchover [NODE]",
 		Short: "Make NODE, or the best candidate, the primary",
-		Long: `Make NODE, or the best candidate, the primary without losing a write.
+		Long: `Make NODE, or the best candidate, the primary.
+
+Every committed write is kept, except the rows of PostgreSQL's unlogged tables. The command warns
+first if it knows that such rows or logical replication slots would be lost.
 
 The command exits with 0 once the new primary can commit, and with 1 if it cannot or if the
 switchover was aborted. After an aborted switchover the old primary accepts writes again.
