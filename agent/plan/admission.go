@@ -10,7 +10,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// lane is where at most one step can be open: a service, the node itself, or its backups.
+// lane is a scope in which at most one step can be open: a service, the node itself, or its
+// backups.
 type lane struct {
 	node    model.NodeID
 	service string
@@ -54,7 +55,8 @@ func (a *admission) occupy(st model.Step) {
 	a.hostRequest = a.hostRequest || st.Op == model.OpRequestHosts
 }
 
-// admit adds a rule's proposal to the decision, as far as earlier rules have left room for it.
+// admit adds the parts of a rule's proposal that do not conflict with earlier rules to the
+// decision.
 func (a *admission) admit(name model.Rule, p proposal) {
 	a.decision.Cancel = append(a.decision.Cancel, p.cancels...)
 	for _, move := range p.moves {
@@ -128,7 +130,8 @@ func (a *admission) admitStep(st model.Step) *model.Wait {
 	return nil
 }
 
-// checkBudget returns whether st may run beside the failures and the other steps of this moment.
+// checkBudget returns whether the disruption budget allows st, given the current failures and
+// steps.
 func (a *admission) checkBudget(st model.Step) (gate upgrade.Gate) {
 	c := a.c
 	slot, stops := disruption.Stops(st)

@@ -8,8 +8,9 @@ import (
 	"ferryman/model"
 )
 
-// A node that is down costs nothing more, but Apply counts its update like any other.
-func TestNoUpdateBeginsThatApplyWouldRefuse(t *testing.T) {
+// Updating a node that is down reduces availability no further, but Apply still counts the update
+// against the disruption budget.
+func TestPlannerProposesNoUpdateThatApplyWouldRefuse(t *testing.T) {
 	t.Parallel()
 	for _, otherStop := range []bool{false, true} {
 		x := watched(3).upgrade().preflighted(model.Result{}).stopped("n3")

@@ -146,8 +146,8 @@ func (s backupSchedule) prepare(p *proposal) {
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w backupWorker) bool {
 		return c.SinglePrimary && c.State.Standby == nil && !w.Primary
 	})
-	// A new primary must archive what its predecessor left, and has better things to do than to
-	// finish the work that it was given as a replica.
+	// A new primary must archive its predecessor's remaining WAL, which matters more than the
+	// backup work that it was given as a replica.
 	switch st := backupStepOn(c, c.State.Primary.Node); {
 	case len(p.cancels) > 0: // the other repository has freed the lane for itself
 	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
@@ -224,7 +224,7 @@ func (s backupSchedule) expiry() (args model.BackupArgs, due bool) {
 	return args, unlisted || s.Expire.Error != "" || s.Catalog.Expired(args.Cutoff, cmp.Or(keep, s.Catalog.Newest().ID)) > 0
 }
 
-// healthyWorkers returns the workers whose databases are healthy and are about to stay so.
+// healthyWorkers returns the workers whose databases are healthy and not about to be disrupted.
 func (s backupSchedule) healthyWorkers() []backupWorker {
 	c := s.c
 	workers := slices.DeleteFunc(backupWorkers(c), func(w backupWorker) bool {

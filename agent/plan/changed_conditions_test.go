@@ -15,8 +15,8 @@ func (x *sit) updatingFor(name string, d time.Duration) *sit {
 	return x.part(update.Part, func(pp *progress) { pp.Progress = update.Began })
 }
 
-// TestUpdateAfterTheClusterGotWorse covers node updates that would not be allowed to begin now.
-func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
+// TestOpenUpdateInDegradedCluster covers node updates that would not be allowed to begin now.
+func TestOpenUpdateInDegradedCluster(t *testing.T) {
 	t.Parallel()
 	byRollout := func(st *step) { st.Rule = model.RuleUpgrade; ago(time.Minute)(st) }
 	leftDown := func(name string) *sit { // an abandoned update stopped n3

@@ -153,7 +153,7 @@ func TestPromotionRecordsItsStartingPosition(t *testing.T) {
 }
 
 // With required durability, what the old primary wrote last was not acknowledged.
-func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
+func TestUnacknowledgedWritesAreNotReportedAsDataLoss(t *testing.T) {
 	t.Parallel()
 	failed := func(d model.Durability) *sit {
 		x := safe(3).document(func(doc *model.Document) { doc.Database.Durability = d })
@@ -244,8 +244,9 @@ func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 	}
 }
 
-// A restart that has no step voids what earlier steps found, as one by Ferryman does.
-func TestRestartWithoutStep(t *testing.T) {
+// A restart outside Ferryman invalidates the results of earlier steps, as a restart by Ferryman
+// does.
+func TestExternalRestartInvalidatesStepResults(t *testing.T) {
 	t.Parallel()
 	at := func(x *sit, name string, position uint64) *sit {
 		return x.instance(name, func(in *instance) {

@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRestoreBesideOtherRules(t *testing.T) {
+func TestRestoreInteractsWithOtherRules(t *testing.T) {
 	t.Parallel()
 	restoring := func(x *sit, phase model.RestorePhase) *sit {
 		x.format3().s.Restore = &model.Restore{

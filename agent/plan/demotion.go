@@ -22,9 +22,9 @@ func isDemoting(c *facts.Cluster) bool {
 	if final, fenced := c.State.DemotionProof(c.Now); fenced {
 		return !positions.AnyReplicaAheadOf(c, final) // a kill may have cut the shutdown short
 	}
-	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
-	// So is one that crashed during the fence, because only a clean shutdown gives a final
-	// position.
+	// A primary that has restarted may be behind a replica, so it is first compared and made
+	// writable. So is one that crashed during the fence, because only a clean shutdown gives a
+	// final position.
 	primary, svc := c.State.Primary, c.PrimaryService()
 	fences := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
 	in, last := svc.Instance, fences.Last()

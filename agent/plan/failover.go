@@ -59,7 +59,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 }
 
 // fenceConfirmed reports whether the old primary's agent or an operator has confirmed that it
-// accepts no writes. The operator's word does not count while the agent reports the opposite.
+// accepts no writes. The operator's confirmation is ignored while the agent reports the opposite.
 func (f failover) fenceConfirmed() bool {
 	svc := f.c.PrimaryService()
 	alive := f.c.PrimaryReachable() && svc.Up() && (svc.Instance.Writable || facts.MayBeServing(svc.Instance))
@@ -124,7 +124,7 @@ func (f failover) catchUp(p *proposal) {
 	}
 }
 
-// askOperator says why no node can be promoted.
+// askOperator reports why no node can be promoted without an operator.
 func (f failover) askOperator(p *proposal) {
 	nodes := append(f.election.Positions(), f.election.Unanswered()...)
 	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); bring more nodes back, "+

@@ -104,7 +104,7 @@ func TestFailoverTrigger(t *testing.T) {
 			}(), "", "complete"},
 			{"no failover begins during a freeze", func() *sit {
 				x := watched(3).unrenewedFor(time.Hour)
-				x.s.Frozen = &model.Hold{By: "a person"}
+				x.s.Frozen = &model.Hold{By: "an operator"}
 				return x
 			}(), "", "frozen"},
 		})
@@ -227,7 +227,7 @@ func TestFailoverFencing(t *testing.T) {
 		{"in manual mode a failover continues once a kill has been attempted", failingOver(3).document(manual).failed(model.OpFence, "n1", kill).leaseClosed(time.Second), "", "lease"},
 		{"in manual mode a failover that an operator requested continues", failingOver(3).failing(func(f *model.Failover) { f.By = "anna" }).document(manual).leaseClosed(time.Second), "", "lease"},
 		{"in manual mode a failover continues once the primary is fenced", safe(3).document(manual), "preflight n2 alone; preflight n3 alone", "survey"},
-		{"a freeze does not stop the fencing", func() *sit { x := here(); x.s.Frozen = &model.Hold{By: "a person"}; return x }(), "fence n1 epoch 3 kill", "frozen"},
+		{"a freeze does not stop the fencing", func() *sit { x := here(); x.s.Frozen = &model.Hold{By: "an operator"}; return x }(), "fence n1 epoch 3 kill", "frozen"},
 		{"a stopped primary is fenced instead of restarted", stopped(), "fence n1 epoch 3 kill", "busy lease"},
 	})
 }
@@ -408,9 +408,9 @@ func TestFailoverElection(t *testing.T) {
 	})
 }
 
-// The reason given is that of the most advanced node. That the others are behind it does not help
-// the operator.
-func TestReasonForHavingNoCandidate(t *testing.T) {
+// The wait gives the reason of the most advanced node, because "the others are behind it" would not
+// help the operator.
+func TestFailoverExplainsWhyThereIsNoCandidate(t *testing.T) {
 	t.Parallel()
 	x := safe(3).says("n2", "x", 71).says("n3", "x", 70)
 	if text, want := waits(plan.Next(x.s, x.v, t0)), "n2 has data from history x, but the primary was writing on history h"; !strings.Contains(text, want) {

@@ -90,7 +90,7 @@ func TestChosenPrimaryThatNeverStarts(t *testing.T) {
 	})
 }
 
-func TestForeignHistory(t *testing.T) {
+func TestNodeOnUnknownTimeline(t *testing.T) {
 	t.Parallel()
 	restored := calm(3).service("n1", func(s *model.ServiceStatus) {
 		s.Traits.TellsDown, s.Instance.Writable, s.Instance.History = true, false, "x"

@@ -33,9 +33,9 @@ func holdOwner(h *model.Hold) string {
 	return h.By + " (" + h.Reason + ")"
 }
 
-// keepFrozenPrimary prevents or undoes what Ferryman itself does to the primary of a frozen
-// cluster. It adjusts the lease to a stop of the agent, restarts a fenced database and lets a
-// running one accept writes. A database that an operator stopped stays down.
+// keepFrozenPrimary keeps Ferryman's own fencing from disabling the primary of a frozen cluster. It
+// extends the lease for a stop of the agent, restarts a fenced database and lets a running one
+// accept writes. A database that an operator stopped stays down.
 func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	n, ok := c.Node(c.State.Primary.Node)
 	if !ok || !n.View.Reachable || health.RoleChange(c) != "" || c.State.Format < model.FormatControls {

@@ -13,10 +13,10 @@ import (
 	"ferryman/upgrade"
 )
 
-// A major upgrade has a stored phase, and a stage for each node that needs something. This file has
-// what all phases share, major_rehearse.go the phases before the downtime, major_convert.go the
-// downtime and what follows it, and major_undo.go the way back. Starting and promoting the
-// databases is left to the ordinary rules.
+// A major upgrade has a stored phase, and a stage for each node that has work left. This file has
+// the code that all phases share, major_rehearse.go the phases before the downtime,
+// major_convert.go the downtime and the phases after it, and major_undo.go the undo. Starting and
+// promoting the databases is left to the ordinary rules.
 
 const (
 	// Checks read the whole schema, and statistics a sample of every table.
@@ -218,7 +218,8 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 		attempt(model.OpReservePromote, m.From)
 	case stage == model.StagePrepared || stage == model.StageHalted:
 		p.attempt(c, m.replicaStep(n), m.FirstStep)
-	// The rest can wait, and old data may be needed yet, unless a restore is to replace all data.
+	// The remaining work is not urgent, and the old data may still be needed, unless a restore is
+	// about to replace all data.
 	case m.whyNotReplaced(n) != "" && (stage != model.StageObsolete || !c.State.Restore.Open() || c.State.Frozen != nil):
 		if stage == model.StageObsolete {
 			p.wait("major-upgrade", n.ID(), "%s will be cloned once %s", n.Name(), m.whyNotReplaced(n))
@@ -256,7 +257,7 @@ func (m major) resumeInFreeze(p *proposal) {
 	}
 }
 
-// adviseOnStuckPrimary names the way out if the primary's data cannot be made startable, and no
+// adviseOnStuckPrimary names the remedy if the primary's data cannot be made startable, and no
 // automatic failover will replace it.
 func (m major) adviseOnStuckPrimary(p *proposal) {
 	c, primary := m.c, m.c.State.Primary.Node

@@ -19,7 +19,7 @@ const (
 )
 
 // convert runs the downtime: it stops the primary, converts its data while the replicas stop at its
-// final position, converts those, and commits. Any failure leads back to the old version.
+// final position, converts those, and commits. Any failure rolls back to the old version.
 func (m major) convert(p *proposal) {
 	c := m.c
 	source, _ := c.Node(m.Source)
@@ -134,7 +134,7 @@ func (m major) judgeReplicas() (ready bool, hopeless string) {
 	return ready && converted >= min(replicas, 1) && confirming >= needed && !patient, ""
 }
 
-// finish does on the primary what is left after the commit.
+// finish runs the primary's remaining steps after the commit.
 func (m major) finish(p *proposal) {
 	c := m.c
 	st := m.step(model.OpMajorAnalyze, c.State.Primary.Node, m.To)

@@ -14,8 +14,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// maxPreparations is how often the preparation may be taken back before the upgrade is given up.
-// The preparation itself may be what disturbs the cluster.
+// maxPreparations is how often the preparation may be reverted before the upgrade is abandoned. The
+// preparation itself may be disturbing the cluster.
 const maxPreparations = 5
 
 const orAbort = "; `ferryman rollout abort` cancels the upgrade"
@@ -96,7 +96,7 @@ func (m major) confirms(n upgrade.Node) bool {
 		(managed || len(named) == 0 || slices.Contains(named, m.c.ServiceOn(n).Address))
 }
 
-// chooseReserve returns the replica that the cluster misses least, or "" if it can spare none. An
+// chooseReserve returns the replica that the cluster needs least, or "" if it can spare none. An
 // undo makes the reserve the primary, so it must be promotable.
 func (m major) chooseReserve() model.NodeID {
 	c := m.c
@@ -164,7 +164,7 @@ func (m major) awaitsBackup(b *model.BackupSet) bool {
 	return !b.Archiving || m.c.PrimaryService().Launched.Parameters[model.ParameterArchive] != ""
 }
 
-// takenBack returns how often the preparation has been taken back.
+// takenBack returns how often the preparation has been reverted.
 func (m major) takenBack() int {
 	return facts.Tally(m.c.Steps.MajorReleases(m.c.State.Primary.Node, m.ID), func(st model.Step) bool {
 		return st.Outcome.Done()
@@ -204,8 +204,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 	return why, true
 }
 
-// prepare has every node do what needs no downtime, and then begins the downtime. Whatever disturbs
-// the cluster meanwhile takes the preparation back, to be repeated later.
+// prepare runs the steps that need no downtime on every node, and then begins the downtime. Any
+// disturbance in the meantime reverts the preparation, which is repeated later.
 func (m major) prepare(p *proposal) {
 	c := m.c
 	why, brief := m.whyNotReady()

@@ -34,7 +34,7 @@ func (m major) isStrandedStandby(n upgrade.Node) bool {
 }
 
 // whyNotReplaced returns why the obsolete data of n must stay for now, or "". In a standby cluster
-// they serve reads until the node before has its clone.
+// they serve reads until the previous node has been cloned.
 func (m major) whyNotReplaced(n upgrade.Node) string {
 	c := m.c
 	switch {

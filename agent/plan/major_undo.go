@@ -68,8 +68,8 @@ func (m major) primaryIsStranded() bool {
 	return !health.PrimaryHealthy(c) && max(health.PrimaryUnhealthyFor(c), c.UnreachableFor(primary)) >= facts.StallAfter
 }
 
-// undoPatience is how long an undo waits for a reserve or a primary that is unavailable, so that it
-// does not stop the cluster at a time when nobody expects it any more.
+// undoPatience is how long an undo waits for an unavailable reserve or primary. The limit keeps it
+// from stopping the cluster long after the operator asked for it.
 const undoPatience = 5 * time.Minute
 
 // checkUndo finds out what an undo would lose while the cluster still serves.
@@ -156,7 +156,7 @@ func describeUndoLoss(losses []string) string {
 }
 
 // undo runs the downtime of an undo: it stops the primary, which sends its last changes to the
-// reserve, has the reserve fetch what replication does not carry, and commits.
+// reserve, has the reserve fetch the data that are not replicated, and commits.
 func (m major) undo(p *proposal) {
 	c := m.c
 	st := m.step(model.OpReserveImport, m.Reserve, m.From)
@@ -189,8 +189,8 @@ func (m major) undo(p *proposal) {
 	}
 }
 
-// awaitReturn takes a committed undo back if the reserve cannot even be started. No other node has
-// the old version's data, so no failover could end that outage.
+// awaitReturn reverts a committed undo if the reserve cannot even be started. No other node has the
+// old version's data, so no failover could end that outage.
 func (m major) awaitReturn(p *proposal) {
 	c, limit := m.c, m.c.State.MaxMajorDowntime()
 	source, _ := c.Node(m.Source)

@@ -24,12 +24,12 @@ func TestMembers(t *testing.T) {
 	outside := func(x *sit, name string) *sit { delete(x.v.Raft, model.NodeID(name)); return x }
 	held := func(until time.Duration) *sit {
 		x := calm(3)
-		x.s.Paused = &model.Hold{By: "a person", Until: t0.Add(until)}
+		x.s.Paused = &model.Hold{By: "an operator", Until: t0.Add(until)}
 		return x
 	}
 	chilled := func(until time.Duration) *sit {
 		x := calm(3)
-		x.s.Frozen = &model.Hold{By: "a person", Until: t0.Add(until)}
+		x.s.Frozen = &model.Hold{By: "an operator", Until: t0.Add(until)}
 		return x
 	}
 	noDocument := calm(3)
@@ -192,7 +192,7 @@ func TestDeadNodes(t *testing.T) {
 	})
 }
 
-func TestHosts(t *testing.T) {
+func TestHostRequests(t *testing.T) {
 	t.Parallel()
 	grow := func() *sit { return calm(3).document(nodes(5)) }
 	shrink := func() *sit { return calm(3).document(nodes(2)) }

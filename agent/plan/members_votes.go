@@ -73,9 +73,9 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// isOnlyVoteFor reports whether the cluster has room for only one voter, and a working primary is
-// among nodes. That vote belongs to the primary, or losing the other host would keep a restarted
-// primary read-only. It moves by a vote, a transfer of leadership and a demotion.
+// isOnlyVoteFor reports whether the cluster can have only one voter, and a working primary is among
+// nodes. That vote belongs to the primary, or losing the other host would keep a restarted primary
+// read-only. Moving it takes a new vote, a leadership transfer and a demotion.
 func isOnlyVoteFor(c *facts.Cluster, s seats, nodes []upgrade.Node) bool {
 	self, _ := c.Node(c.View.Self)
 	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && health.PrimaryHealthy(c) &&

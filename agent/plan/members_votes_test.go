@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestVotes(t *testing.T) {
+func TestRaftVoterAssignment(t *testing.T) {
 	t.Parallel()
 	all := func(n int) *sit { // every node is a voter
 		x := calm(n)
@@ -69,8 +69,8 @@ func TestVotes(t *testing.T) {
 	})
 }
 
-// TestDemotion checks when a voter is demoted before its agent restarts.
-func TestDemotion(t *testing.T) {
+// TestVoterIsDemotedBeforeAgentRestart checks when a voter is demoted before its agent restarts.
+func TestVoterIsDemotedBeforeAgentRestart(t *testing.T) {
 	t.Parallel()
 	restart := func(n int, always bool) *sit {
 		return calm(n).rollout(func(d *model.Document) {

@@ -100,7 +100,7 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 	})
 }
 
-func TestOnlyVoteFollowsThePrimary(t *testing.T) {
+func TestSingleRaftVoteMovesToThePrimary(t *testing.T) {
 	t.Parallel()
 	pair := func(leader string, primary model.Suffrage) *sit {
 		x := calm(2).lead(leader)

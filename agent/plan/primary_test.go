@@ -240,8 +240,8 @@ func TestSwitchover(t *testing.T) {
 	back := func() *sit { return calm(3).switching(func(sw *switchover) { sw.Back = "it was too slow" }) }
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 	keyed := func(x *sit) *sit { x.s.Format = model.FormatKeys; return x }
-	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{By: "a person"}; return x }
-	paused := func(x *sit) *sit { x.s.Paused = &model.Hold{By: "a person"}; return x }
+	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{By: "an operator"}; return x }
+	paused := func(x *sit) *sit { x.s.Paused = &model.Hold{By: "an operator"}; return x }
 	wrote := func(x *sit, position uint64) *sit {
 		x.v.Written = model.Written{Epoch: 3, History: "h", Position: position, At: t0}
 		return x

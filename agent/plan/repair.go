@@ -17,8 +17,8 @@ import (
 // persistenceRetry is the interval between attempts to make a service persist its writes.
 const persistenceRetry = time.Minute
 
-// repairServices brings up every service that should be running, unless a rollout is updating it.
-// A new node is treated like a crashed one on which more is missing.
+// repairServices brings up every service that should be running, unless a rollout is updating it. A
+// new node is treated like a crashed one that needs more steps.
 func repairServices(c *facts.Cluster, p *proposal) {
 	if restoreHoldsServices(c) {
 		return

@@ -146,7 +146,7 @@ func (r failingReplica) mayForce() bool {
 }
 
 func (r failingReplica) mayRestart() bool {
-	// Without room in the budget the stop would only displace the reconnects.
+	// If the disruption budget forbids the stop, proposing it would only displace the reconnects.
 	return !r.tried.Restarted && !r.tried.Busy && r.svc.Instance.Adoption == nil && r.mayForce() &&
 		upgrade.Room(r.c.State, upgrade.Taken(r.c.State), r.n.ID()).Open()
 }

@@ -115,7 +115,7 @@ func leaving(m *model.Member) { m.Want = model.WantLeaving }
 
 func maintenance(rest time.Duration) func(*model.Member) {
 	return func(m *model.Member) {
-		m.Want, m.Maintenance = model.WantMaintenance, &model.Maintenance{Owner: "a person", Reason: "disks", Until: t0.Add(rest), BootID: "b1"}
+		m.Want, m.Maintenance = model.WantMaintenance, &model.Maintenance{Owner: "an operator", Reason: "disks", Until: t0.Add(rest), BootID: "b1"}
 	}
 }
 

@@ -148,8 +148,8 @@ func (r restore) orCancel() string {
 	return ", or run `ferryman restore --cancel`"
 }
 
-// prepare has the primary archive its log, and then chooses the node that makes the copy. One
-// attempt is made to archive: the copy fails if the archive does not reach the target.
+// prepare has the primary archive its WAL, and then chooses the node that makes the copy. Archiving
+// is tried once: the copy fails if the archive does not reach the target.
 func (r restore) prepare(p *proposal) {
 	c, primary, traits := r.c, r.c.State.Primary, backupTraits(r.c)
 	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" &&

@@ -17,9 +17,9 @@ type RestorePreview struct {
 	Backup model.Backup
 	// Node would restore the copy.
 	Node model.NodeID
-	// Ranges are the times that can be restored once the primary has archived its log.
+	// Ranges are the times that can be restored once the primary has archived its WAL.
 	Ranges []model.RestoreRange
-	// NeedsEmpty is that of model.BackupTraits.
+	// NeedsEmpty is copied from model.BackupTraits.
 	NeedsEmpty bool
 	// Obstacle is why the copy could not replace the cluster's data now, or "".
 	Obstacle string

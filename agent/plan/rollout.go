@@ -175,7 +175,7 @@ func whyOutOfReach(c *facts.Cluster, r facts.Rollout) string {
 	return ""
 }
 
-// waysOut returns what an operator can do about a halted part.
+// waysOut returns the operator's options for a halted part.
 func waysOut(c *facts.Cluster, r facts.Rollout) string {
 	ways, primary := "publish another desired state", c.State.Primary
 	if q, quarantined := c.State.Quarantined[r.To.Release.Digest()]; quarantined {

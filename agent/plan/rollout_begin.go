@@ -129,8 +129,8 @@ func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 	return nil, false
 }
 
-// awaitsReplicas reports whether the primary's update u would overtake those of working replicas. A
-// primary that is down does so only once it has failed to restart with what it ran.
+// awaitsReplicas reports whether the primary's update u must wait for those of working replicas.
+// A primary that is down goes first only once it has failed to restart on its current version.
 func (q updateQueue) awaitsReplicas(u nodeUpdate) bool {
 	c, svc := q.c, q.c.PrimaryService()
 	if !svc.Up() {

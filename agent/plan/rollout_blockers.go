@@ -13,10 +13,10 @@ import (
 	"ferryman/upgrade"
 )
 
-// A node update is open only while it can act. The same check keeps it from beginning and makes it
-// give way, so a waiting update never holds what another operation needs.
+// A node update is open only while it can make progress. The same check delays its start and ends
+// it early, so a waiting update never blocks another operation.
 
-// blocker returns what, outside the update itself, keeps it from going on with next, or nil.
+// blocker returns the external condition that keeps the update from running next, or nil.
 func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model.Wait {
 	c, n := u.c, u.n
 	switch source, hung := c.FirstPlaced(func(o facts.Placed) bool {
@@ -88,7 +88,7 @@ func (u nodeUpdate) givesWay(w *model.Wait) bool {
 }
 
 // isBetweenSteps reports whether the update can end without leaving anything half done. A verify
-// only watches.
+// step changes nothing.
 func (u nodeUpdate) isBetweenSteps() bool {
 	return u.c.State.Switchover == nil && !u.c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Node == u.n.ID() && st.Rule == model.RuleUpgrade && st.Op != model.OpVerify

@@ -89,9 +89,9 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 			st.Deadline = shortDeadline
 		}
 		last := c.Steps.AttemptsOf(st, r.FirstStep).Last()
-		// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
+		// With PrimaryFirst, the blockers concern the lack of a canary, which a rollback never has.
 		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
-		// No answer is no consent, unless the server is broken and the update may be the cure.
+		// A missing answer is not a pass, unless the server is broken and the update may fix it.
 		restarts, _ := health.CrashLoop(c, n.ID(), svc)
 		lockedOut := !n.Primary && svc.Instance.Unobservable != "" // perhaps by what is rolled back
 		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running ||

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestPrimaryFirst(t *testing.T) {
+func TestRolloutUpdatesThePrimaryFirst(t *testing.T) {
 	t.Parallel()
 	other := map[string]string{"a": "b"}
 	changed := func(first bool) *sit {

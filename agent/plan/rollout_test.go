@@ -52,7 +52,7 @@ func reverting(x *sit) *sit {
 
 func newLeader(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 
-func paused(x *sit) *sit { x.s.Paused = &model.Hold{By: "a person"}; return x }
+func paused(x *sit) *sit { x.s.Paused = &model.Hold{By: "an operator"}; return x }
 
 // stagingBlocked adds four attempts on a node that each reported a blocker.
 func stagingBlocked(x *sit, name string, since time.Duration) *sit {

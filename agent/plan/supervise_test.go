@@ -10,7 +10,7 @@ import (
 func TestSuperviseSteps(t *testing.T) {
 	t.Parallel()
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
-	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{By: "a person"}; return x }
+	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{By: "an operator"}; return x }
 	try(t, []row{
 		{"a step stays open until its deadline", calm(3).open(model.OpStage, "n2", nil), "", ""},
 		{"a step times out at its deadline", calm(3).open(model.OpStage, "n2", ago(time.Minute)), "close 101 timed out", ""},

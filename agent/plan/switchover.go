@@ -161,7 +161,7 @@ func (sw switchover) lastVerify() *model.Step {
 	return sw.c.Steps.Attempts(sw.To, sw.Slot, model.OpVerify, sw.fence.ID).Last()
 }
 
-// verify has the candidate prove that it has reached the fence's position. It is asked once.
+// verify has the candidate prove that it has reached the fence's position. It is not retried.
 func (sw switchover) verify(p *proposal) {
 	c := sw.c
 	if last := sw.lastVerify(); last != nil {

@@ -46,7 +46,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		return down(kind(calm(3))).stopped("n2").instance("n2", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", 70 })
 	}
 	failing := func(x *sit) *sit {
-		x.s.Failover = &model.Failover{From: "n1", Slot: "db", By: "a person", Dead: true, Proof: "a person vouches for it", Began: t0.Add(-time.Second),
+		x.s.Failover = &model.Failover{From: "n1", Slot: "db", By: "an operator", Dead: true, Proof: "an operator vouches for it", Began: t0.Add(-time.Second),
 			FirstStep: x.s.LastStep + 1, Survey: x.s.LastStep + 1}
 		return x
 	}

@@ -64,7 +64,7 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bo
 	return updating && !serving && (!c.HasRoles() || topology.DatabaseDown(c)) && keepsFailing(c, n, svc)
 }
 
-// keepsFailing reports whether starting a stopped service as it is has been tried in vain.
+// keepsFailing reports whether a stopped service keeps crashing or failed its last start.
 func keepsFailing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	restarts, _ := health.CrashLoop(c, n.ID(), svc)
 	return restarts > 1 || steplog.Failed(c.Steps.LastClosed(n.ID(), svc.Slot, model.OpStart, 0))
@@ -138,10 +138,10 @@ func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint6
 	}
 }
 
-// nextOperation adjusts next, which package upgrade has chosen from a service's status, to what
-// that status cannot show. Only a working primary reports what a switchover would lose. Data that
-// the target cannot read are preserved and replaced before the start; only an engine that cannot
-// clone a stopped database is started on them.
+// nextOperation corrects next, which package upgrade has chosen from a service's status, with facts
+// that the status lacks. Only a working primary reports what a switchover would lose. Data that the
+// target cannot read are preserved and replaced before the start; only an engine that cannot clone
+// a stopped database is started on them.
 func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.Next {
 	newer := positions.UnreadableBy(c, next.Args.Version, n.ID(), next.Service)
 	switch {

@@ -31,7 +31,7 @@ func withVersion(version string) func(*step) {
 	return func(st *step) { st.Args.Version = version }
 }
 
-func TestThirdVersion(t *testing.T) {
+func TestRolloutAvoidsRunningThreeVersions(t *testing.T) {
 	t.Parallel()
 	unchecked := func() *sit {
 		x := calm(3).upgrade().runs("n3", "0")
@@ -49,7 +49,7 @@ func TestThirdVersion(t *testing.T) {
 	})
 }
 
-func TestOneWayDataFormat(t *testing.T) {
+func TestRolloutWithIrreversibleDataFormat(t *testing.T) {
 	t.Parallel()
 	updated := func(name string) *sit {
 		return calm(3).format3().upgrade().did(model.OpPreflight, name, func(st *step) {
@@ -129,7 +129,7 @@ func TestUpdateOfThePrimary(t *testing.T) {
 	}
 }
 
-func TestUpdateBesideFailures(t *testing.T) {
+func TestNodeUpdateDuringOtherFailures(t *testing.T) {
 	t.Parallel()
 	// The primary was replaced while the canary's verify was waiting for it.
 	verifying := preflightedUpgrade(3).carrying(model.PartDatabase, "n2").runs("n2", "2").

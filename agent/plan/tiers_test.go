@@ -7,8 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// TestTiers is about an engine with several kinds of services, of which a node runs more than one.
-func TestTiers(t *testing.T) {
+// TestMultiTierServices covers nodes that run several kinds of service of one engine.
+func TestMultiTierServices(t *testing.T) {
 	t.Parallel()
 	tiers := []string{"manager", "data", "sql"}
 	// Each of three nodes runs all kinds; the data of n1 and n2 are the same.
@@ -153,8 +153,8 @@ func TestTiers(t *testing.T) {
 	})
 }
 
-// TestNeighbours is about services without a primary beside one that has it.
-func TestNeighbours(t *testing.T) {
+// TestServicesColocatedWithReplicatedDatabase covers colocated services without a primary.
+func TestServicesColocatedWithReplicatedDatabase(t *testing.T) {
 	t.Parallel()
 	beside := func(x *sit, first bool) *sit {
 		x.s.Format = model.FormatKeys

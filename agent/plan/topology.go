@@ -16,7 +16,7 @@ import (
 // This file decides which services form the database of an engine with roles. It only changes
 // State.Topology: repair starts the services, and applyTopology informs those that are running.
 
-// topologyChange proposes either the next topology or what stands in the way of changes.
+// topologyChange proposes the next topology, or reports why it cannot change.
 type topologyChange struct {
 	proposal
 	// missing counts, by role, the services for which no host is available.

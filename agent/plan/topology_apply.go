@@ -224,8 +224,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 	return nil
 }
 
-// distributesOthers reports whether source is a running service of the first tier whose parameters
-// for the role of s differ from those that s is to run.
+// distributesOthers reports whether source is a running service of the first tier that distributes
+// other parameters for the role of s than s is to run with.
 func distributesOthers(source, s facts.Placed) bool {
 	return source.Tier == 0 && s.Tier > 0 && source.Runs() && source.Healthy() && !maps.Equal(
 		model.ParametersOf(source.Status.Selected.Parameters, s.Role),

@@ -71,7 +71,7 @@ func TestBootstrapOfADatabaseWithRoles(t *testing.T) {
 	run(model.OpBackupPrepare, false)
 }
 
-func TestLoadWaitsForItsNode(t *testing.T) {
+func TestRestoreLoadWaitsForItsNode(t *testing.T) {
 	t.Parallel()
 	x := blank(t)
 	copying := x.advance(t, t0)

@@ -12,8 +12,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// dueByRole returns the services whose turn it is in a rollout with roles: role by role, and within
-// a role first those that are down. One of these may be waiting for the update of another.
+// dueByRole returns the services to update next in a rollout with roles: role by role, and within a
+// role first those that are down. One of these may be waiting for the update of another.
 func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []upgrade.Node {
 	placed := func(n upgrade.Node) facts.Placed {
 		s, _ := c.PlacedAt(n.ID(), n.Slot)

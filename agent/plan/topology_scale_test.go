@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRedistributionIsRetriedOnlyIfThatIsHarmless(t *testing.T) {
+func TestRedistributionIsRetriedOnlyIfSafe(t *testing.T) {
 	t.Parallel()
 	const retry, stop = "redistribute n6", "out of undo space; fix the cause, then run `ferryman restart`"
 	attempt := func(x *sit, host string, status model.OutcomeStatus, blockers ...string) *sit {

@@ -30,8 +30,8 @@ func reportsNoReturn(st *step) {
 	st.Outcome.Result = model.Result{NoReturn: true, History: "h", Position: 80}
 }
 
-// TestTrimmingAssumptions checks state.Apply against what package steplog assumes.
-func TestTrimmingAssumptions(t *testing.T) {
+// TestStepHistoryTrimmingAssumptions checks state.Apply against what package steplog assumes.
+func TestStepHistoryTrimmingAssumptions(t *testing.T) {
 	t.Parallel()
 	x := calm(3).upgrade().
 		open(model.OpClone, "n2", nil).
@@ -52,7 +52,7 @@ func TestTrimmingAssumptions(t *testing.T) {
 	}
 }
 
-func TestDecisionsAfterTrimming(t *testing.T) {
+func TestDecisionsAfterStepHistoryIsTrimmed(t *testing.T) {
 	t.Parallel()
 	readOnly := func(in *instance) { in.Writable = false }
 	aborted := func() *sit {

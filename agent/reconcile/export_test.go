@@ -37,7 +37,7 @@ func HealthySince(old model.NodeView, s model.NodeStatus, at time.Time) time.Tim
 	return healthySince(old, statusResult{status: s, at: at})
 }
 
-// ObserveStatus adds a member's status to the view, as the leader does.
+// See adds a member's status to the view, as the leader does.
 func See(v *model.View, p model.Primary, id model.NodeID, old model.NodeView, s model.NodeStatus, at time.Time) (moved, stopped time.Time) {
 	seen := statusResult{node: id, status: s, at: at}
 	v.Written = written(v.Written, p, old, seen)

@@ -220,7 +220,7 @@ func stepOf(g *group, id uint64) model.Step {
 }
 
 // An operator's request is never committed between a decision of the leader and its commit.
-func TestRequestsDoNotOvertakeDecisions(t *testing.T) {
+func TestRequestIsNotCommittedBetweenDecisionAndItsCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, bootstrapped()...)
@@ -294,7 +294,7 @@ func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 
 // A new leader waits for an unreachable node's first report for half a lease period if failover is
 // automatic, and longer otherwise.
-func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
+func TestNewLeaderWaitsForReportsLessThanALease(t *testing.T) {
 	t.Parallel()
 	promoted := []state.Command{
 		{Steps: []model.Step{step("n1", model.OpInitialise, nil)}},
@@ -337,7 +337,7 @@ func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
 	}
 }
 
-func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
+func TestRaftMembershipChangesAreSerialized(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []model.Step{step("n2", model.OpAdmit, nil), step("n3", model.OpAdmit, nil)}}, frozen())...)
@@ -588,7 +588,7 @@ func (f failingSource) Fetch(context.Context, string) ([]byte, string, error) {
 	return nil, "", f.error
 }
 
-func TestLeaderNeedsNoFileOfItsOwn(t *testing.T) {
+func TestLeaderNeedsNoLocalDesiredStateFile(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		err                       error
@@ -619,7 +619,7 @@ func TestLeaderNeedsNoFileOfItsOwn(t *testing.T) {
 
 // If each node reads the desired state from a local file, the newest generation wins, whichever
 // node leads.
-func TestTheNewestFileCounts(t *testing.T) {
+func TestNewestDesiredStateFileWins(t *testing.T) {
 	t.Parallel()
 	parse := func(raw []byte) (model.Accepted, error) {
 		generation, err := strconv.ParseUint(string(raw), 10, 64)
@@ -661,7 +661,7 @@ func TestTheNewestFileCounts(t *testing.T) {
 
 // A desired state without a generation is ordered by its file's modification time, so that a new
 // leader's older file does not revert the cluster.
-func TestOlderFileIsIgnored(t *testing.T) {
+func TestOlderDesiredStateFileIsIgnored(t *testing.T) {
 	t.Parallel()
 	parse := func(raw []byte) (model.Accepted, error) {
 		nodes, err := strconv.Atoi(string(raw))

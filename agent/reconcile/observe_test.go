@@ -93,7 +93,7 @@ func TestHealthySince(t *testing.T) {
 }
 
 // Replicas are compared with Written.Previous, so it must not predate a change of durability.
-func TestPreviousPositionNeedsTheSameReplication(t *testing.T) {
+func TestPreviousPositionIsResetWhenDurabilityChanges(t *testing.T) {
 	t.Parallel()
 	type report = model.Instance
 	for _, test := range []struct {

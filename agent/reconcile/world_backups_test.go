@@ -268,7 +268,7 @@ func (w *world) activate(n *simNode, st model.Step) (fail string) {
 	return ""
 }
 
-// noteBackups follows what a commit did to backups and restores.
+// noteBackups updates the model after a commit that affects backups or restores.
 func (w *world) noteBackups(before model.State) {
 	if w.archivist == nil {
 		return

@@ -29,7 +29,7 @@ func (w *world) rebootHost(n *simNode) {
 	}
 }
 
-// destroyHost removes a host permanently, provided that a cluster can survive that.
+// destroyHost removes a host permanently, provided that the cluster can survive its loss.
 func (w *world) destroyHost(n *simNode) {
 	s := &w.state
 	_, isMember := s.Members[n.id]

@@ -42,7 +42,7 @@ func onlyIf(has func(*world) bool) func(*world) int {
 	}
 }
 
-// everywhere allows for the shorter turns of a world with automatic failover.
+// everywhere scales an incident's rate for the shorter turns of a world with automatic failover.
 func everywhere(w *world) int {
 	if w.auto {
 		return 32

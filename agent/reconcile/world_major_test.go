@@ -159,8 +159,8 @@ func (w *world) interruptMajor(n *simNode) {
 	}
 }
 
-// showMajor adds the trait, and hides what the engine does not report of a database that an upgrade
-// is in charge of.
+// showMajor adds the engine's major-upgrade trait to a status, and hides the fields that the engine
+// does not report while an upgrade controls the database.
 func (w *world) showMajor(n *simNode, s *model.ServiceStatus) {
 	d, in := &n.db, &s.Instance
 	if s.Traits.MajorUpgrades = w.hasMajors; w.preferred {

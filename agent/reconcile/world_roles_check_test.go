@@ -34,8 +34,8 @@ func (w *world) requestLeave(n *simNode) {
 	}
 }
 
-// canSpare reports whether the database can do without n for ever. It cannot without the last copy
-// of a group or the last management service, whose address the others know.
+// canSpare reports whether the database survives the permanent loss of n. It needs the last copy of
+// each group, and the last management service, whose address the others know.
 func (w *world) canSpare(n *simNode) bool {
 	t := w.state.Topology
 	for _, p := range n.procs {
@@ -53,8 +53,8 @@ func (w *world) canSpare(n *simNode) bool {
 	return !w.proposing
 }
 
-// checkPlacedStop checks a stop that is about to take effect. What failed after the stop was
-// planned is not held against the planner.
+// checkPlacedStop checks a stop that is about to take effect. The planner is not blamed for
+// failures that occurred after it planned the stop.
 func (w *world) checkPlacedStop(n *simNode, p *process, st model.Step) {
 	if w.lastFall.After(st.Since) || w.lastTrouble.After(st.Since) {
 		return

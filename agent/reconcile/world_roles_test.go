@@ -13,7 +13,7 @@ import (
 // Cluster: the management service distributes the configuration and arbitrates, a process reads the
 // configuration only when it starts, and the data services stop if a group is missing.
 
-// roleModel is the state of such a world.
+// roleModel is the state of a world with roles.
 type roleModel struct {
 	roles []model.RoleTraits
 	// dedicated makes new hosts offer only the requested roles, and cautious makes the engine
@@ -176,7 +176,7 @@ func (w *world) members() map[string]int {
 
 func (w *world) databaseUp() bool { return len(w.created) > 0 && len(w.members()) == len(w.created) }
 
-// runRoles advances what the services do among themselves.
+// runRoles advances the services' own activity, which needs no step.
 func (w *world) runRoles(step time.Duration) {
 	for _, n := range w.nodes {
 		for _, p := range n.procs {
@@ -377,7 +377,7 @@ func (w *world) distributed() roleConfig {
 	return config
 }
 
-// effectOnRole is what an operation does to one service.
+// effectOnRole applies a step to one service of a world with roles.
 func (w *world) effectOnRole(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	w.inform(n)
 	p := n.proc(st.Service)

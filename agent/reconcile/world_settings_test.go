@@ -93,9 +93,9 @@ func ruledOut(s model.State) (ids []model.NodeID) {
 	return ids
 }
 
-// recordRuledOut records which members the steps just committed may pass over. A running promotion
-// cannot be recalled, so settings that change later neither condemn nor excuse it. The state
-// before the commit counts too, because committing a promotion widens the synchronous set.
+// recordRuledOut records which members the steps just committed may ignore. A running promotion
+// cannot be cancelled, so it is judged by the settings at its commit. The state before the commit
+// counts too, because committing a promotion widens the synchronous set.
 func (w *world) recordRuledOut(before model.State) {
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
 		w.ruledOutAt[id], w.decidedAt[id] = append(ruledOut(before), ruledOut(w.state)...), w.decided

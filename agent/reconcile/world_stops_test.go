@@ -12,7 +12,8 @@ func worksWhenStopped(st model.Step) bool {
 	return st.Op == model.OpFence || st.Op == model.OpUnfence || st.Op == model.OpPreflight && st.Args.Alone
 }
 
-// showFenceStops adds the traits of such an engine. After a crash its position may be unreadable.
+// showFenceStops adds the traits of an engine that fences by shutdown. After a crash its position
+// may be unreadable.
 func (n *simNode) showFenceStops(s *model.ServiceStatus) {
 	s.Traits.FenceStops, s.Traits.TellsDown = true, true
 	if n.db.positionUnknown {

@@ -167,8 +167,8 @@ func TestNoReturnResultSurvivesTrimming(t *testing.T) {
 	}
 }
 
-// TestBounds checks that the size of the state is bounded and that open steps are never trimmed.
-func TestBounds(t *testing.T) {
+// The size of the state is bounded, but open steps are never trimmed.
+func TestStateSizeIsBounded(t *testing.T) {
 	t.Parallel()
 	s := apply(t, running(t), steps(step(model.OpStage, "n1")))
 	openID := s.LastStep

@@ -35,7 +35,7 @@ func secondStep(s model.State, op model.Op, name, keep string) command {
 
 func onSecond(r *request) { r.Second = true }
 
-func TestRulesOfTheSecondRepository(t *testing.T) {
+func TestSecondRepositoryRules(t *testing.T) {
 	t.Parallel()
 	two := twoRepositories(t)
 	one := apply(t, two, withRepositories(two, "/a", ""))

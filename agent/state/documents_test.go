@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestDocuments(t *testing.T) {
+func TestDesiredStateAcceptance(t *testing.T) {
 	t.Parallel()
 	doc := func(generation uint64, change func(*model.Document)) command {
 		d := document(generation, "1")

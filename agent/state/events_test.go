@@ -24,7 +24,7 @@ func outage(t *testing.T, s model.State, since time.Time, orEarlier bool) model.
 	return s
 }
 
-func TestOutagesCollapseOnlyInALoop(t *testing.T) {
+func TestOutageEventsAreMergedOnlyWhenTheyRecur(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name        string

@@ -157,7 +157,7 @@ func TestCancelFailover(t *testing.T) {
 	})
 }
 
-func TestFenced(t *testing.T) {
+func TestFailoverFenceProof(t *testing.T) {
 	t.Parallel()
 	open := failingOver(t, enforced(t))
 	fencing := apply(t, open, steps(kill))
@@ -434,8 +434,8 @@ func TestDurability(t *testing.T) {
 	try(t, []row{{"the count is refused while a sync step runs", told(model.OpSync, 1), moves(replicas(2)), "operation 3 is still running and may change the number of synchronous replicas"}})
 }
 
-// TestHistoryOfThePrimary checks which histories are recorded as containing acknowledged writes.
-func TestHistoryOfThePrimary(t *testing.T) {
+// The state records which histories contain acknowledged writes.
+func TestPrimaryHistoryIsRecorded(t *testing.T) {
 	t.Parallel()
 	promote := func(s model.State, epoch uint64, history string) model.State {
 		s = apply(t, s, steps(with(step(model.OpPromote, s.Members[s.Primary.Node].Name), model.Args{Epoch: epoch})))
@@ -464,8 +464,8 @@ func TestHistoryOfThePrimary(t *testing.T) {
 	}
 }
 
-// TestStepsOfAFailover checks which steps are allowed during a failover.
-func TestStepsOfAFailover(t *testing.T) {
+// TestStepsAllowedDuringFailover checks which steps are allowed during a failover.
+func TestStepsAllowedDuringFailover(t *testing.T) {
 	t.Parallel()
 	epoch := func(st model.Step, e uint64) model.Step { return with(st, model.Args{Epoch: e}) }
 	open, after := failingOver(t, enforced(t)), leaseExpiredFailover(t, enforced(t))

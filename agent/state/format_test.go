@@ -75,7 +75,7 @@ func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 
 // Each format is described by a file in testdata. The file must not change after its release: a new
 // field needs a new format.
-func TestFormatMatchesItsFile(t *testing.T) {
+func TestFormatMatchesItsGoldenFile(t *testing.T) {
 	t.Parallel()
 	file := fmt.Sprintf("testdata/format-%d.txt", state.Format)
 	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[model.State](), 1) + "words\n" + stringConstants(t)

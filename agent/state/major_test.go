@@ -230,7 +230,7 @@ func TestMajorUpgradeEffects(t *testing.T) {
 	}
 }
 
-func TestApprovalInAdvance(t *testing.T) {
+func TestMajorUpgradeApprovedInAdvance(t *testing.T) {
 	t.Parallel()
 	published := majorSituations(t)["published"]
 	for name, tt := range map[string]struct {

@@ -61,7 +61,7 @@ func TestMembers(t *testing.T) {
 	})
 
 	t.Run("a new node takes over the name of a lost one", func(t *testing.T) {
-		for range 20 { // maps have no order
+		for range 20 { // map iteration order varies
 			if m, _ := takeOver.Member("n3"); m.ID != "id-other" {
 				t.Fatalf("n3 is %s, want id-other", m.ID)
 			}

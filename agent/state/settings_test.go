@@ -6,7 +6,7 @@ import (
 	"ferryman/model"
 )
 
-// The release accepts any parameter, so a refusal would make the agents' states diverge.
+// Released agents accept any parameter, so a refusal would make the agents' states diverge.
 func TestPgBackRestOptionsAreAcceptedInEveryFormat(t *testing.T) {
 	t.Parallel()
 	tuned, older := document(2, "1"), running(t)

@@ -9,8 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// TestSteps checks that Apply refuses unsafe steps, whatever the planner proposes.
-func TestSteps(t *testing.T) {
+// TestUnsafeStepsAreRefused checks that Apply refuses unsafe steps, whatever the planner proposes.
+func TestUnsafeStepsAreRefused(t *testing.T) {
 	t.Parallel()
 	var (
 		epoch    = func(st model.Step, e uint64) model.Step { return with(st, model.Args{Epoch: e}) }
@@ -93,8 +93,8 @@ func TestSteps(t *testing.T) {
 	})
 }
 
-// TestOutcomes checks how the outcomes of steps are recorded.
-func TestOutcomes(t *testing.T) {
+// TestStepOutcomesAreRecorded checks how the outcomes of steps are recorded.
+func TestStepOutcomesAreRecorded(t *testing.T) {
 	t.Parallel()
 	s := apply(t, running(t), steps(step(model.OpClone, "n2")))
 	id := s.LastStep
@@ -177,7 +177,7 @@ func TestAllAgentsOfAMixedClusterCountTheSameEvents(t *testing.T) {
 
 // Another service on the primary's node may be stopped, and its parameters do not affect the number
 // of synchronous replicas.
-func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
+func TestOtherServiceOnPrimaryNodeIsNotTreatedAsPrimary(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	s.Primary.SyncReplicas = 1

@@ -49,7 +49,7 @@ func TestUpkeepSteps(t *testing.T) {
 	}
 }
 
-func TestNotesBecomeEvents(t *testing.T) {
+func TestStepNotesBecomeEvents(t *testing.T) {
 	t.Parallel()
 	for format, want := range map[uint32]int{model.FormatKeys: 0, model.FormatControls: 1} {
 		s := promoted(t)

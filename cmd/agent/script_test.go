@@ -27,9 +27,9 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"ferryman": main})
 }
 
-// TestScript types what people type. The scripts have two verbs more than
-// testscript's: `exits CODE PROGRAM …`, and `until PATTERN PROGRAM …`, which
-// asks again until the standard output matches; and a condition, [root].
+// TestScript runs the command lines in testdata/script. It adds the condition [root] and these
+// commands to testscript's: `exits CODE PROGRAM …`, `kill-databases`, and `until PATTERN PROGRAM
+// …`, which reruns the program until its standard output matches.
 func TestScript(t *testing.T) {
 	configs, err := filepath.Abs("../../configs")
 	if err != nil {
@@ -61,7 +61,7 @@ func TestScript(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "until": until,
-			// Ends the script's own databases, as the loss of their host would.
+			// Kills the script's own databases, to simulate the loss of their host.
 			"kill-databases": func(ts *testscript.TestScript, _ bool, _ []string) {
 				endDatabases(t, ts.Getenv("WORK"))
 			},
@@ -89,7 +89,7 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// patience is how long a cluster of one may take to be as a script wants it.
+// patience is how long a script waits for its cluster to reach an expected state.
 const patience = time.Minute
 
 func until(ts *testscript.TestScript, neg bool, args []string) {
@@ -102,7 +102,7 @@ func until(ts *testscript.TestScript, neg bool, args []string) {
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
 	for {
-		// Failures are what is waited through.
+		// Failures are expected until the condition holds.
 		_ = ts.Exec(args[1], args[2:]...)
 		if pattern.MatchString(ts.ReadFile("stdout")) {
 			return
@@ -115,8 +115,8 @@ func until(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// endDatabases ends the databases of agents that a script started: they
-// outlive the agent, as they should, and are known by the directory of their data.
+// endDatabases kills the databases that a script's agents started, because they outlive the agents
+// by design. It identifies them by their data directory.
 func endDatabases(t *testing.T, dir string) {
 	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
@@ -125,7 +125,7 @@ func endDatabases(t *testing.T, dir string) {
 	for _, p := range processes {
 		raw, err := os.ReadFile(p)
 		if err != nil || !bytes.Contains(raw, []byte("\x00--data\x00"+dir+"/")) {
-			continue // another's, or gone by now
+			continue // not this script's, or already exited
 		}
 		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(p)))
 		if err == nil {

@@ -16,7 +16,7 @@ var (
 	fenced   = regexp.MustCompile("(?ms)^```.*?^```")
 )
 
-// anchors are the places of a page that a link can lead to, as GitHub names them.
+// anchors returns the link targets in a page, as GitHub names them.
 func anchors(t *testing.T, path string) map[string]bool {
 	t.Helper()
 	raw, err := os.ReadFile(path)
@@ -30,8 +30,8 @@ func anchors(t *testing.T, path string) map[string]bool {
 	return all
 }
 
-// Whoever is woken follows a link from page to page; each has to lead somewhere.
-func TestLinksOfPagesLeadSomewhere(t *testing.T) {
+// An operator on call follows links from page to page, so none may be broken.
+func TestDocumentationLinksResolve(t *testing.T) {
 	t.Parallel()
 	pages := []string{"README.md", "CHANGELOG.md"}
 	err := filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
@@ -66,8 +66,8 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	}
 }
 
-// A page that is not listed is found by nobody.
-func TestPagesAreListed(t *testing.T) {
+// Readers cannot find a page that no index lists.
+func TestDocumentationPagesAreIndexed(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("docs/README.md")
 	if err != nil {

@@ -44,7 +44,7 @@ type Node struct {
 	Dispensable  bool   // a candidate need not have reached its position
 	Replicates   bool   // it can send or fetch writes now
 
-	// The rest decides between candidates, most important first.
+	// The remaining fields rank candidates, most important first.
 	Inactive     bool // it is leaving or in maintenance
 	Stopped      bool // it may come up with less than it reported
 	Unfit        bool // it would reject writes, or could not hold a lease
@@ -56,7 +56,7 @@ type Node struct {
 	Leader       bool // of Raft; losing both roles with one host prolongs a failover
 }
 
-// NewNode returns a node with what follows from its membership, settings and status.
+// NewNode builds a Node from a member, its settings and its status.
 func NewNode(m model.Member, settings model.NodeSettings, svc model.ServiceStatus) Node {
 	in := svc.Instance
 	return Node{

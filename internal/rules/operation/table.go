@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-// A Claim is a set of things that a phase reserves for itself.
+// A Claim is a set of resources that a phase of an operation uses exclusively.
 type Claim uint
 
 // The claims, and the work that each excludes.

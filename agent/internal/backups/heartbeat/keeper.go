@@ -1,5 +1,5 @@
-// Package heartbeat shows in a backup repository that its owner is running, and which backups it
-// has found damaged. It keeps a new cluster from taking the repository from such an owner.
+// Package heartbeat records in a backup repository that its owner is running, and which backups the
+// owner has found damaged. It keeps a new cluster from taking over the repository of a running one.
 package heartbeat
 
 import (
@@ -27,7 +27,7 @@ const (
 	maxSkew     = 3 * time.Minute
 )
 
-// Keeper is one node's part in the heartbeat.
+// Keeper renews and checks the heartbeats on one node.
 type Keeper struct {
 	Node string
 	// State returns the replicated state, and Changed a channel that is closed at its next change.
@@ -90,8 +90,8 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 	}
 }
 
-// renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, it
-// has the leader find that out now instead of at the hourly check.
+// renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, renew
+// asks the leader to check now instead of at the hourly check.
 func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) error {
 	if !k.Trusts(s) {
 		return nil

@@ -62,7 +62,7 @@ func (s *site) wantRefusal(want string) {
 	}
 }
 
-func TestTakeOverWaitsForSilenceOrConfirmation(t *testing.T) {
+func TestTakeOverNeedsExpiredHeartbeatOrConfirmation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		path := t.TempDir()
@@ -87,7 +87,7 @@ func TestTakeOverWaitsForSilenceOrConfirmation(t *testing.T) {
 	})
 }
 
-func TestDamagedHeartbeatIsNoSilence(t *testing.T) {
+func TestDamagedHeartbeatDoesNotCountAsExpired(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
 	old := newSite(t, "orders-1", path)
@@ -112,7 +112,7 @@ func TestFormerOwnerAsksForACheckInsteadOfWriting(t *testing.T) {
 	}
 }
 
-func TestPromotedClusterWaitsForSilenceOrAReclaim(t *testing.T) {
+func TestPromotedClusterNeedsExpiredHeartbeatOrReclaim(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		path := t.TempDir()

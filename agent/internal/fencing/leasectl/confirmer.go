@@ -19,7 +19,7 @@ import (
 const (
 	// confirmPoll is how often a node checks whether it has to send confirmations.
 	confirmPoll = 200 * time.Millisecond
-	// leaderPoll replaces it while there is a leader, in case the notice of its loss is dropped.
+	// leaderPoll replaces confirmPoll while there is a leader, in case its loss is not signalled.
 	leaderPoll = time.Second
 	// contactsPoll is how often the guard of a running agent looks for a new leaseTTL.
 	contactsPoll = 5 * time.Second
@@ -106,7 +106,8 @@ func StandIn(ctx context.Context, name, dataDir string, dial func(name, address 
 	}.run(ctx)
 }
 
-// ConfirmForAgent is the guard's part in failsafe. It runs until ctx is done.
+// ConfirmForAgent makes the guard send failsafe confirmations while the agent is stopped. It runs
+// until ctx is done.
 func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
 	var known contacts.List
 	var read time.Time

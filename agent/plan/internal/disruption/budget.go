@@ -34,7 +34,7 @@ type service struct {
 	slot string
 }
 
-// Budget judges the stops of one planning pass.
+// Budget decides which stops one planning pass may make.
 type Budget struct {
 	c *facts.Cluster
 	// going are the services that are going down, whatever they last reported.
@@ -44,7 +44,7 @@ type Budget struct {
 	stopping, regrouping bool
 }
 
-// New returns the budget that the committed steps and operations leave.
+// New returns the budget that remains after the committed steps and operations.
 func New(c *facts.Cluster) *Budget {
 	b := &Budget{c: c}
 	for st := range c.Steps.Open() {
@@ -111,7 +111,7 @@ func (b *Budget) isGoing(node model.NodeID, slot string) bool {
 }
 
 // Admit returns whether a service may be drained or stopped. An empty slot means all services of
-// the node. A stop is refused only if it takes a limit further than it is already.
+// the node. A stop is refused only if it would exceed a limit, or exceed it further.
 func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	if c.State.AwaitsReclone(node) { // a restore has superseded its data

@@ -126,7 +126,7 @@ func requestedBackups(tx *txn.Tx, r model.Request) (*model.BackupSet, error) {
 	return nil, txn.Refuse("backups are not configured; add a backups block to the desired state")
 }
 
-// Request makes an operation due.
+// Request schedules the backup operation that an operator has requested.
 func Request(tx *txn.Tx, r model.Request) error {
 	b, err := requestedBackups(tx, r)
 	switch {

@@ -44,7 +44,7 @@ func EnterPhaseAtPrimary(tx *txn.Tx, phase model.MajorPhase) {
 	EnterPhase(tx, phase)
 }
 
-// EndRehearsal ends the rehearsal, or takes the preparation back.
+// EndRehearsal ends the rehearsal, or reverts the preparation.
 func EndRehearsal(tx *txn.Tx, t model.Transition) {
 	m := tx.State.Major
 	first := m.In(model.MajorRehearsing)
@@ -167,7 +167,7 @@ func Commit(tx *txn.Tx) error {
 	return nil
 }
 
-// AdoptVersion makes goal the only one that the data allow, and has a full backup taken.
+// AdoptVersion makes goal the only version that may run on the data, and requests a full backup.
 func AdoptVersion(tx *txn.Tx, goal model.Goal) {
 	tx.State.Complete = txn.Put(tx.State.Complete, model.PartDatabase, goal)
 	delete(tx.State.Previous, model.PartDatabase)
@@ -203,8 +203,8 @@ func CancelSteps(tx *txn.Tx, reason string) {
 	tx.CancelSteps(reason, func(st model.Step) bool { return st.Rule == model.RuleMajor })
 }
 
-// InterruptForPause takes back a preparation or an undo that has not stopped anything yet.
-// After the pause, its checks would be out of date and nobody would expect the downtime.
+// InterruptForPause reverts a preparation or an undo that has not stopped anything yet. After the
+// pause, its checks would be out of date and the downtime would be unexpected.
 func InterruptForPause(tx *txn.Tx) {
 	switch m := tx.State.Major; {
 	case m.In(model.MajorPreparing):

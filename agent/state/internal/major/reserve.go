@@ -48,7 +48,8 @@ func ReleaseReserve(tx *txn.Tx) error {
 	return nil
 }
 
-// DropReserve gives the way back up. The reserve's node is then reset and cloned.
+// DropReserve gives up the ability to undo the upgrade. The reserve's node is then reset and
+// cloned.
 func DropReserve(tx *txn.Tx, what string, bad bool) {
 	m := tx.State.Major
 	if m.In(model.MajorChecking, model.MajorUndoing) {

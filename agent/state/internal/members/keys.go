@@ -33,7 +33,7 @@ func Admit(tx *txn.Tx, name, key string, until time.Time) error {
 	return nil
 }
 
-// retireCA keeps the signatures of a CA, if there is one, from admitting a node.
+// retireCA stops accepting new nodes whose certificates the given CA, if any, has signed.
 func retireCA(tx *txn.Tx, fingerprint string) {
 	if fingerprint != "" && !slices.Contains(tx.State.Closed, fingerprint) {
 		tx.State.Closed = append(slices.Clip(tx.State.Closed), fingerprint)

@@ -78,7 +78,8 @@ func SetLease(tx *txn.Tx, next *model.Lease) error {
 	return nil
 }
 
-// AbandonConversions has the replicas cloned that a committed upgrade has yet to make startable.
+// AbandonConversions marks for cloning the replicas that a committed upgrade has not finished
+// converting.
 func AbandonConversions(tx *txn.Tx) {
 	m := tx.State.Major
 	if m == nil || m.Committed.IsZero() {
@@ -173,7 +174,8 @@ func NextHistory(tx *txn.Tx, h string) {
 	p.History = h
 }
 
-// SupersedeAllBut marks the data of all other nodes, and the timelines that led to them, as void.
+// SupersedeAllBut marks the data of all other nodes, and the timelines that led to them, as
+// obsolete.
 func SupersedeAllBut(tx *txn.Tx, keep model.NodeID) {
 	tx.State.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(tx.State.Members)), func(id model.NodeID) bool {
 		return id == keep || tx.State.Members[id].Witness

@@ -117,7 +117,8 @@ func Demote(tx *txn.Tx) error {
 	return nil
 }
 
-// promote chooses the first primary. Its check proves that it has all that it must have.
+// promote chooses the first primary. Its preflight check must prove that it has all required
+// writes.
 func promote(tx *txn.Tx, t model.Transition) error {
 	promotion, check := tx.State.StandbyPolicy().Promote, tx.State.PromotionCheck(t.Node)
 	switch {
@@ -157,9 +158,9 @@ func promote(tx *txn.Tx, t model.Transition) error {
 	return primary.Commit(tx, first)
 }
 
-// checkOwnerFrom returns BackupState.CheckOwnerFrom for the pending promotion. Taking the
-// repository fences the source, so a drill must not do it. The silence of standby.sources is
-// evidence that the source is down, but only for a while.
+// checkOwnerFrom returns BackupState.CheckOwnerFrom for the pending promotion. Taking over the
+// repository fences the source, so a drill must not do it. Unreachable standby.sources are evidence
+// that the source is down, but only for a while.
 func checkOwnerFrom(tx *txn.Tx) time.Time {
 	switch policy := tx.State.StandbyPolicy(); {
 	case tx.State.Format < model.FormatOperations, !policy.Promote.AcceptDataLoss:

@@ -110,8 +110,8 @@ func releaseServices(tx *txn.Tx, old *model.Topology) {
 	}
 }
 
-// CheckStep refuses a step that only a topology gives a meaning to if there is none, and a
-// second stop within the role that holds the data, unless the user allows one in another group.
+// CheckStep refuses a step that needs a topology if there is none. It also refuses a second stop
+// within the role that holds the data, unless the user allows one in another group.
 func CheckStep(tx *txn.Tx, st model.Step) error {
 	t := tx.State.Topology
 	p, placed := t.Find(st.Node, st.Service)
@@ -134,7 +134,7 @@ func CheckStep(tx *txn.Tx, st model.Step) error {
 	return nil
 }
 
-// establishedTarget returns the target of the database behind which no rollout can go. It has no
+// establishedTarget returns the oldest database target to which a rollout can roll back. It has no
 // version while an adopted database can still return to the host's programs.
 func establishedTarget(tx *txn.Tx) model.Target {
 	pp := tx.State.Rollout.Part(model.PartDatabase)

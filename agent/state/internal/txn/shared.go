@@ -35,7 +35,7 @@ func (tx *Tx) CancelSteps(reason string, match func(model.Step) bool) {
 // Name returns a member's name, or its ID if it is not a member.
 func (tx *Tx) Name(id model.NodeID) string { return cmp.Or(tx.State.Members[id].Name, string(id)) }
 
-// CheckNotHeld refuses to make a node the primary whose data the upgrade has yet to deal with.
+// CheckNotHeld refuses to promote a node whose data a major upgrade has yet to convert or replace.
 func (tx *Tx) CheckNotHeld(id model.NodeID) error {
 	switch m := tx.State.Major; {
 	case m.IsReserve(id):

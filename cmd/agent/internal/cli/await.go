@@ -18,7 +18,7 @@ import (
 // PollEvery is how often a command that waits for a result asks for the leader's report.
 const PollEvery = 100 * time.Millisecond
 
-// ErrStillWaiting means that await reached its limit.
+// ErrStillWaiting means that Await reached its time limit.
 var ErrStillWaiting = errors.New("still waiting")
 
 // Report returns the leader's report, within --timeout.

@@ -77,14 +77,14 @@ func (k *Console) Within(c *cobra.Command, f func(context.Context) error) error 
 	return f(ctx)
 }
 
-// Call is like with, but limited by --timeout.
+// Call is like With, but limited by --timeout.
 func (k *Console) Call(c *cobra.Command, f func(context.Context, *rpc.ControlClient) error) error {
 	return k.With(c, func(client *rpc.ControlClient) error {
 		return k.Within(c, func(ctx context.Context) error { return f(ctx, client) })
 	})
 }
 
-// WithReport is like call, and also passes f the leader's report.
+// WithReport is like Call, and also passes f the leader's report.
 func (k *Console) WithReport(c *cobra.Command, f func(context.Context, *rpc.ControlClient, model.Report) error) error {
 	return k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 		report, err := client.Report(ctx)

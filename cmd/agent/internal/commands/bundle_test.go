@@ -43,9 +43,8 @@ func unpack(t *testing.T, raw []byte) map[string]string {
 	}
 }
 
-// A secret may stand where nobody thought of: in a log, in an error, in what the
-// database is started with.
-func TestTheBundleHasNoSecrets(t *testing.T) {
+// Secrets can appear in unexpected places: logs, errors and the database's command line.
+func TestBundleContainsNoSecrets(t *testing.T) {
 	dir := t.TempDir()
 	secrets := map[string]string{
 		"password": `opense"same<&`, "token": "api-bearer-4711", "join-token": "fm1.0123456789abcdef.c2VzYW1l", "url": "urlpass", "parameter": "parampass",
@@ -120,7 +119,7 @@ telemetry: {listen: "%[6]s"}
 }
 
 // What keeps an agent from starting keeps nobody from its log.
-func TestTheBundleOfAHostWhoseConfigurationIsBroken(t *testing.T) {
+func TestBundleWithInvalidConfiguration(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "agent.yaml")
 	if err := os.WriteFile(conf, []byte("node: {nam: n1}\n"), 0o600); err != nil {
 		t.Fatal(err)

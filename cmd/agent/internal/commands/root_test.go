@@ -45,7 +45,7 @@ func TestReportsCannotControlTheTerminal(t *testing.T) {
 	}
 }
 
-// TestExitStatusesAreExplained holds the table and the codes together.
+// TestExitStatusesAreExplained checks that the table of exit statuses matches the constants.
 func TestExitStatusesAreExplained(t *testing.T) {
 	t.Parallel()
 	topic := exitCodesTopic().Long

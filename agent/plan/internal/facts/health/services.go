@@ -11,8 +11,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// Serves reports whether stopping n could take anything from the cluster. An unhealthy database
-// serves while it replicates, accepts writes or cannot be observed, and a fenced one until another
+// Serves reports whether stopping n could reduce the cluster's service. An unhealthy database
+// counts while it replicates, accepts writes or cannot be observed, and a fenced one until another
 // accepts writes.
 func Serves(c *facts.Cluster, n upgrade.Node) bool {
 	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)

@@ -45,7 +45,7 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	})
 }
 
-// IsAhead reports whether a has more than b of what this cluster's primaries wrote.
+// IsAhead reports whether a has more of this cluster's writes than b.
 func IsAhead(c *facts.Cluster, a, b model.Instance) bool { return Of(c, a).Ahead(Of(c, b)) }
 
 // PrimaryInstance returns the primary's instance with the highest position that it is known to have

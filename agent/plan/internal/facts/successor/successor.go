@@ -215,7 +215,7 @@ func IsStoppedForSwitchover(c *facts.Cluster, n upgrade.Node, svc model.ServiceS
 }
 
 // IsBeingRestored reports whether n is the primary of an aborted switchover. Its database is
-// brought back as it was, whatever a rollout wants of it.
+// restarted unchanged, even if a rollout has another target for it.
 func IsBeingRestored(c *facts.Cluster, n upgrade.Node) bool {
 	return isSwitchingFrom(c, n) && c.State.Switchover.Back != ""
 }

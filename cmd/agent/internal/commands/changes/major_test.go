@@ -178,7 +178,7 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 }
 
 // No client is set, so an attempt to approve would crash the test.
-func TestScriptsApproveOnlyWhatTheyName(t *testing.T) {
+func TestScriptsCannotApproveMajorUpgradeImplicitly(t *testing.T) {
 	t.Parallel()
 	m, risky := &model.MajorUpgrade{}, &model.MajorUpgrade{
 		Findings: map[model.NodeID]model.MajorFindings{"a": {Risks: []string{"a standby outside the cluster"}}},

@@ -33,7 +33,7 @@ import (
 const (
 	// relocationTime is how long the cluster expects a relocating node to be away.
 	relocationTime = 10 * time.Minute
-	// announcementTime lets a switchover show that another host was just about to request.
+	// announcementTime is the wait for a switchover that another host was just about to request.
 	announcementTime = time.Second
 )
 
@@ -135,7 +135,7 @@ func (r *relocator) sayOnce(text string) {
 	}
 }
 
-// plan refuses what waiting would not change.
+// plan reports whether the relocation is needed. It fails on obstacles that waiting cannot remove.
 func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 	if err := m.Host.CheckConfig(m.ConfigPath); err != nil {
 		return false, err

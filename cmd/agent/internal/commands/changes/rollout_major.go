@@ -150,7 +150,7 @@ func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, bef
 	return nil
 }
 
-// endOfUndo reports whether the undo that was requested after before has ended, with an error if
+// endOfUndo reports whether the undo that was requested in state before has ended, with an error if
 // the cluster has stayed on the new version.
 func endOfUndo(before, now *model.MajorUpgrade) (bool, error) {
 	switch {

@@ -243,7 +243,7 @@ func (w *watchedRollout) expectFile(c *cobra.Command, name string) error {
 }
 
 // localFile describes this host's source.file, or returns the zero value if it has none. A file
-// with an older generation says nothing, because the change was published on another node.
+// with an older generation is ignored, because the change was published on another node.
 func (w *watchedRollout) localFile(configPath string) fleet.Desired {
 	cfg, err := cli.LoadConfig(configPath)
 	if err != nil {
@@ -294,7 +294,7 @@ func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error
 		return rejected("generation %d was rejected: the content of %s differs from the accepted generation %d; "+
 			"increase its generation", w.generation, file.File, accepted.Document.Generation)
 	case refused != nil && r.View.Source.Generation <= w.generation:
-		// Without the file, the leader's verdict must do. An unparsable one has no generation.
+		// Without the file, rely on the leader's rejection. An unparsable file has no generation.
 		return rejected("generation %d was rejected: %s", w.generation, refused.Reason)
 	}
 	// The cluster has numbered its desired states itself so far, and has yet to accept this one.

@@ -92,7 +92,7 @@ func TestWatchedRollout(t *testing.T) {
 		name string
 		seen []model.State
 		over int    // which of seen ends the watch; len(seen) if none
-		want string // of the error
+		want string // in the error
 	}{
 		{"none yet", []model.State{state(nil)}, 1, ""},
 		{"complete before", []model.State{state(rollout(1, complete))}, 0, ""},
@@ -146,13 +146,13 @@ func TestWatchedGeneration(t *testing.T) {
 	seven := rollout(7, model.PartComplete)
 	refused := report(7, seven)
 	refused.View.Source.Generation, refused.State.Refused = 8, &model.Refusal{At: at.Add(time.Hour), Reason: "unknown key"}
-	corrected := report(7, seven) // the one that was refused is of before
+	corrected := report(7, seven) // the rejection predates this generation
 	corrected.State.Refused = refused.State.Refused
 	for _, test := range []struct {
 		name string
 		in   model.Report
 		over bool
-		want string // of the error
+		want string // in the error
 		code int
 	}{
 		{"not fetched yet", report(7, seven), false, "", 0},
@@ -176,9 +176,9 @@ func TestWatchedGeneration(t *testing.T) {
 	}
 }
 
-// A document that cannot be read has no generation: who waits for one hears of it, once the source
-// was asked since.
-func TestWatchedGenerationThatCannotBeRead(t *testing.T) {
+// An unparsable desired state has no generation. A watch for a generation still reports the
+// rejection, once the source has been polled since the watch began.
+func TestWatchReportsUnparsableDesiredState(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	r := model.Report{Time: now, State: model.State{

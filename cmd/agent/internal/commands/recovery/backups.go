@@ -176,7 +176,7 @@ func backupRequestCommand(use, short, long string, kind func() model.RequestKind
 	return c
 }
 
-// backupOps are the operations that the requests make due.
+// backupOps maps each backup request to the operation that it triggers.
 var backupOps = map[model.RequestKind]model.Op{
 	model.RequestBackup:         model.OpBackupCreate,
 	model.RequestFullBackup:     model.OpBackupCreate,
@@ -185,7 +185,7 @@ var backupOps = map[model.RequestKind]model.Op{
 	model.RequestReclaimBackups: model.OpBackupPrepare,
 }
 
-// runBackupRequest submits a request and returns the step that fulfilled it. limit is as for await.
+// runBackupRequest submits a request and returns the step that fulfilled it. limit is as for Await.
 func runBackupRequest(
 	c *cobra.Command, k *cli.Console, client *rpc.ControlClient, request model.Request, limit time.Duration,
 ) (done model.Step, err error) {

@@ -31,7 +31,7 @@ func TestCheckRecoveryNeeded(t *testing.T) {
 		name   string
 		r      *agent.Recovery
 		others []agent.Other
-		want   string // of the refusal; empty if there is none
+		want   string // in the refusal; empty if there is none
 		shows  string
 	}{
 		{"both others are gone", of("n1", "n2", "n3"), []agent.Other{other("n2", 0, gone), other("n3", 0, gone)}, "", "n2               yes   unreachable"},

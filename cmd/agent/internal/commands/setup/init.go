@@ -75,7 +75,7 @@ For every other node:
 }
 
 // isInitialised reports whether the node already belongs to the named cluster. Otherwise it returns
-// any error that would stop found.
+// any error that would prevent the bootstrap.
 func isInitialised(cfg config.Config, name string) (bool, error) {
 	if err := checkClusterName(name); err != nil {
 		return false, err

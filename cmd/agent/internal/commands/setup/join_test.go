@@ -9,7 +9,7 @@ import (
 	"ferryman/agent/identity"
 )
 
-// What root leaves for the agent is for those who read its configuration.
+// A token that root saves must be readable by the group that can read the agent's configuration.
 func TestSavedTokenIsReadableByTheAgent(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -16,9 +16,9 @@ import (
 	"ferryman/model"
 )
 
-// What is signed is the document once more, in a form in which no secret is
-// known by its looks.
-func TestRedactedHidesWhatIsSigned(t *testing.T) {
+// The signed payload is an encoded copy of the desired state, in which no pattern can find a
+// secret.
+func TestSignedPayloadIsRedacted(t *testing.T) {
 	t.Parallel()
 	payload := base64.StdEncoding.EncodeToString([]byte(`{"parameters":{"requirepass":"opensesame"}}`))
 	got, err := redacted(model.Accepted{Digest: "abc", Envelope: json.RawMessage(`{"payload":"` + payload + `","payloadType":"x","signatures":[{"keyid":"k","sig":"c2ln"}]}`)})
@@ -35,7 +35,7 @@ func redacted(data any) ([]byte, error) {
 	return b.files[0].raw, nil
 }
 
-func TestTailTakesTheEnd(t *testing.T) {
+func TestTailCollectsTheEndOfALog(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "log")
 	if err := os.WriteFile(path, slices.Concat(bytes.Repeat([]byte("a"), maxTail), []byte("end")), 0o600); err != nil {
@@ -52,8 +52,8 @@ func TestTailTakesTheEnd(t *testing.T) {
 	}
 }
 
-// What a command said before its time was over is in the bundle.
-func TestTheBundleHasWhatACommandSaidInTime(t *testing.T) {
+// The bundle includes the output that a command wrote before its timeout.
+func TestBundleKeepsOutputOfTimedOutCommand(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -64,8 +64,8 @@ func TestTheBundleHasWhatACommandSaidInTime(t *testing.T) {
 	}
 }
 
-// A child that holds the output open keeps a command from ending, as a disk that hangs does.
-func TestTheBundleWaitsForNoCommandThatHangs(t *testing.T) {
+// A child process that keeps the output open blocks the command, as a hung disk would.
+func TestBundleDoesNotWaitForHungCommand(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()

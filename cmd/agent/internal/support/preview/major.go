@@ -72,7 +72,7 @@ func majorWarnings(before, after model.State) []string {
 	return nil
 }
 
-// whyNotLowered returns why the cluster cannot go back to the desired major version, or "".
+// whyNotLowered returns why the cluster cannot downgrade to the desired major version, or "".
 func whyNotLowered(s model.State) string {
 	m, to := s.Major, s.Desired(model.PartDatabase)
 	if m == nil || s.Standby != nil || s.Complete[model.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {

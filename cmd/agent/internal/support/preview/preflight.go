@@ -119,7 +119,7 @@ func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st model.Step)
 	return v
 }
 
-// whyNotAsked returns why steps lack the check of a database on m that is going to change, or "".
+// whyNotAsked returns why steps has no preflight check for a database on m that will change, or "".
 func whyNotAsked(r model.Report, m model.Member, steps []model.Step, waits []model.Wait) string {
 	node := r.View.Nodes[m.ID]
 	if len(m.Services) > 0 && !node.Reachable {

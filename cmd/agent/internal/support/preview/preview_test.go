@@ -103,7 +103,7 @@ func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 	}
 }
 
-func TestPreviewShowsWhatOnlyThePrimaryHas(t *testing.T) {
+func TestPreviewShowsUnreplicatedObjects(t *testing.T) {
 	t.Parallel()
 	old := model.Document{Generation: 1, Nodes: 3, Database: model.Database{Engine: "postgresql"}}.WithDefaults()
 	r := model.Report{State: model.State{

@@ -102,7 +102,7 @@ func (p *planner) write(path string, content []byte, owner string) func(context.
 	return func(context.Context) error { return p.Host.Write(path, content, owner) }
 }
 
-// nothing is the change of a plan's line that only informs.
+// nothing is the action of a plan entry that is only informational.
 func nothing(context.Context) error { return nil }
 
 func indented(content []byte) string {
@@ -379,7 +379,7 @@ func (p *planner) startAgent() error {
 	return nil
 }
 
-// Start is the last change. A host that has its certificate needs no other.
+// Start returns the last change, which starts the agent. An enrolled host needs no other.
 func (r Request) Start() engine.Change {
 	unit := r.Instance().AgentUnit()
 	return engine.Change{Description: "enable and start " + unit, Apply: func(ctx context.Context) error {

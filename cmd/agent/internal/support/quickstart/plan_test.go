@@ -82,7 +82,7 @@ func TestDetect(t *testing.T) {
 	}
 }
 
-func TestRefusalsOfRedisSayHowToProceed(t *testing.T) {
+func TestRedisRefusalsIncludeAdvice(t *testing.T) {
 	for directive, want := range map[string]string{
 		"port 0": "database.tls_ca_file", "aclfile /etc/redis/users.acl": "database.username",
 		"dir ./": "make it absolute", "dbfilename shop.rdb": "rename its files to dump.rdb",
@@ -216,7 +216,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-func TestAHostThatIsConfiguredByHandIsLeftAlone(t *testing.T) {
+func TestManuallyConfiguredHostIsNotChanged(t *testing.T) {
 	for _, files := range []map[string]string{
 		{"agent.yaml": "database: {engine: redis}"},
 		{"agent.yaml": "", "agent.d/node.yaml": "join: [\"n1:7440\"]"},

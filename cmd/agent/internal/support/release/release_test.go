@@ -35,7 +35,7 @@ redis-server | 5:7.0.15-1~deb12u7 | file:/srv ./ Packages
 	}
 }
 
-func TestADigestIsTakenOnlyOverHTTPS(t *testing.T) {
+func TestComputingADigestRequiresHTTPS(t *testing.T) {
 	plain := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "abc") }))
 	defer plain.Close()
 	secure := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

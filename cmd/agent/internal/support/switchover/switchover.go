@@ -79,8 +79,8 @@ func Confirm(c *cobra.Command, warnings []string, yes bool) error {
 	return nil
 }
 
-// immediateWarnings adds to the differences the work that a switchover would interrupt now, which
-// says nothing about a scheduled one.
+// immediateWarnings returns the Differences and the work that a switchover would interrupt now. The
+// latter is irrelevant to a scheduled switchover.
 func immediateWarnings(r model.Report, to string) []string {
 	return append(Differences(r, to), interruptions(r, to)...)
 }

@@ -27,7 +27,7 @@ type Page struct {
 	Data  func(model.Report) any
 	// Done ends a watch, perhaps with an error; nil watches until interrupted.
 	Done func(model.Report) (bool, error)
-	// Unfinished, if set, says what had not happened when a watch with done timed out.
+	// Unfinished, if set, says what had not happened when a watch with Done timed out.
 	Unfinished func() string
 	// Hopeless, if set, returns why a watch without a current report should end, or nil.
 	Hopeless func() error
