@@ -91,7 +91,7 @@ func (h *host) clone() *host {
 	return c
 }
 
-// isRefused starts a copy and waits until its agent has given up.
+// isRefused starts a cloned host and waits until its agent has exited.
 func (h *host) isRefused(evidence string) {
 	h.lab.t.Helper()
 	h.start()
@@ -157,7 +157,8 @@ func TestCopyOfThePrimaryIsRefused(t *testing.T) {
 	}
 }
 
-// Nothing refutes a copy that first starts while its original is partitioned, so it has to wait.
+// A clone that first starts while its original is partitioned cannot be detected, so it must wait
+// for confirmation.
 func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 	for _, c := range []struct {
 		name     string
@@ -244,7 +245,7 @@ func TestCopyWithTheSameConfigurationIsRefused(t *testing.T) {
 	})
 }
 
-// A copy of a stopped host is a move. The original is the second host when it returns.
+// A clone of a stopped host counts as a move, so the original is the duplicate when it returns.
 func TestOriginalReturnsAfterAMove(t *testing.T) {
 	inLab(t, 42, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()

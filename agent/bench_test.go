@@ -16,15 +16,12 @@ import (
 	"time"
 )
 
-// BenchmarkLeader is what leading 3 to 50 idle agents costs. They are the real
-// composition root, in real time, in one process: without TLS and sockets, which
-// cost each message the same, and with a database in memory. Each iteration is
-// ten seconds; run it with -benchtime=3x.
+// BenchmarkLeader measures the cost of leading 3 to 50 idle agents. The agents run in one process
+// in real time, with an in-memory database and without TLS or sockets. Each iteration lasts ten
+// seconds; run it with -benchtime=3x.
 //
-// The leader's processor time is that of the goroutines which its agent
-// started, as the profiler samples them (a hundred times in each second of
-// processor time). What a node does to answer the leader counts as the leader's
-// here. Memory is what lives on the heap in all, for each agent.
+// The leader's CPU time is that of the goroutines its agent started, sampled at 100 Hz. It includes
+// the work that other nodes do to answer the leader. Memory is the live heap per agent.
 func BenchmarkLeader(b *testing.B) {
 	for _, n := range []int{3, 10, 25, 50} {
 		b.Run(strconv.Itoa(n), func(b *testing.B) { benchmarkLeader(b, n) })
@@ -46,7 +43,7 @@ func benchmarkLeader(b *testing.B, n int) {
 	l.doc.set(document(n, 1, ""))
 	r, leader := l.until("formed", 10*time.Minute, settled(n))
 	b.Logf("%d agents were a cluster after %v", n, time.Since(began).Round(time.Second))
-	// What forming left behind: connections, snapshots, garbage.
+	// Let the connections, snapshots and garbage from cluster formation go away.
 	time.Sleep(5 * time.Second)
 
 	path := filepath.Join(b.TempDir(), "cpu")
@@ -68,7 +65,7 @@ func benchmarkLeader(b *testing.B, n int) {
 		b.Fatalf("the agents were not idle\n%s", describe(now, ok))
 	}
 	runtime.GC()
-	runtime.GC() // what the first one's finalizers let go of
+	runtime.GC() // collects what the finalizers of the first run released
 	var heap runtime.MemStats
 	runtime.ReadMemStats(&heap)
 
@@ -89,7 +86,7 @@ func processorTime(b *testing.B) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// labelled is the processor time in a profile by the label of its agent.
+// labelled returns the CPU time in a profile, by agent label.
 func labelled(b *testing.B, path string) map[string]time.Duration {
 	b.Helper()
 	text, err := exec.Command("go", "tool", "pprof", "-tags", path).Output()

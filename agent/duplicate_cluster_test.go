@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-// recovered has a host whose agent is stopped go on alone.
+// recovered recovers a single-node cluster on a host whose agent is stopped.
 func (h *host) recovered(id model.NodeID) {
 	h.lab.t.Helper()
 	machine := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { h.lab.t.Error(err) })
@@ -32,21 +32,21 @@ func (h *host) recovered(id model.NodeID) {
 	}
 }
 
-// apart cuts hosts off from all others.
+// apart partitions the hosts from all others.
 func (l *lab) apart(hosts ...*host) {
 	for _, h := range hosts {
 		l.links.Isolate(h.cfg.Node.Address)
 	}
 }
 
-// calls lets all calls of a host pass, but for Raft's messages: on the wire those of a
-// stranger are refused.
+// calls lets all of a host's calls through except Raft messages, which the real transport refuses
+// from non-members.
 func (l *lab) calls(h *host) {
 	l.links.Isolate(h.cfg.Node.Address)
 	l.net.onlyRaft(h.cfg.Node.Address, true)
 }
 
-// says waits until a node that leads tells of a problem.
+// says waits until the leader on this host reports the problem.
 func (h *host) says(what string) {
 	h.lab.t.Helper()
 	for range 600 {
@@ -73,9 +73,9 @@ func (h *host) departs() {
 	}
 }
 
-// A cluster was recovered on one node, and the others come back, which are a majority of
-// before. They have a leader before they reach that one, and give way.
-func TestAMajorityThatComesBackGivesWay(t *testing.T) {
+// The cluster is recovered on one node. The old majority returns and elects a leader before it
+// reaches that node, and must then yield to the recovered cluster.
+func TestReturningMajorityYieldsToRecoveredCluster(t *testing.T) {
 	inLab(t, 40, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()
 		primary := l.hosts[before.State.Members[before.State.Primary.Node].Name]
@@ -98,7 +98,7 @@ func TestAMajorityThatComesBackGivesWay(t *testing.T) {
 		for !leads(primary) && !leads(other) {
 			time.Sleep(10 * time.Millisecond)
 		}
-		time.Sleep(time.Minute) // until none asks around any more
+		time.Sleep(time.Minute) // until peer discovery has stopped
 		l.calls(left)
 		primary.departs()
 		other.departs()
@@ -108,9 +108,9 @@ func TestAMajorityThatComesBackGivesWay(t *testing.T) {
 	})
 }
 
-// A person was wrong: the others had a majority all the time. Nobody stops what works, and
-// both clusters say that there are two.
-func TestTwoClustersAreTold(t *testing.T) {
+// The operator recovered a node although the others still had a quorum. Neither cluster is stopped,
+// and both report the duplicate.
+func TestDuplicateClustersAreReported(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		left := l.others(leader)[0]
@@ -127,7 +127,7 @@ func TestTwoClustersAreTold(t *testing.T) {
 		left.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + leader.name)
 		leader.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + left.name)
 
-		// Nor is a member sent away that asks around after a restart.
+		// A member that looks for its peers after a restart is not rejected either.
 		for _, h := range l.others(leader) {
 			if h == left {
 				continue
@@ -142,8 +142,8 @@ func TestTwoClustersAreTold(t *testing.T) {
 	})
 }
 
-// Two hosts were recovered, each without the other. The one that came first gives way.
-func TestOfTwoRecoveriesOneStays(t *testing.T) {
+// Two hosts are recovered independently. The earlier recovery yields to the later one.
+func TestOnlyOneOfTwoRecoveredClustersSurvives(t *testing.T) {
 	inLab(t, 42, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		first, second := l.others(leader)[0], l.others(leader)[1]

@@ -16,13 +16,13 @@ import (
 	"ferryman/systemd"
 )
 
-// automatic is a document that wants failover without a person.
+// automatic returns a desired state with automatic failover.
 func automatic(nodes int, generation uint64, ttl string) string {
 	return document(nodes, generation, "  failover: {mode: automatic, leaseTTL: "+ttl+"}")
 }
 
-// guarded tells that failover is automatic in force, on a settled cluster whose
-// leader is not beside the primary.
+// guarded returns a predicate: the cluster is settled, automatic failover is active, and the leader
+// is not on the primary's host.
 func guarded(n int) func(model.Report) bool {
 	whole := settled(n)
 	return func(r model.Report) bool {
@@ -31,8 +31,8 @@ func guarded(n int) func(model.Report) bool {
 	}
 }
 
-// watched forms a cluster under automatic failover, of which it is committed that
-// another holds each write that is acknowledged.
+// watched forms a cluster with automatic failover and waits until synchronous replication is
+// recorded in the cluster state.
 func (l *lab) watched(ttl string) (r model.Report, primary *host) {
 	l.t.Helper()
 	l.form()
@@ -75,7 +75,7 @@ func (l *lab) write(h *host, value string) {
 	}
 }
 
-func TestAPrimaryThatIsLostWithItsHostIsReplaced(t *testing.T) {
+func TestFailoverAfterPrimaryHostFailure(t *testing.T) {
 	for _, ttl := range []string{"1s", "5s", "60s"} {
 		t.Run(ttl, func(t *testing.T) {
 			inLab(t, 30, three, func(t *testing.T, l *lab) {
@@ -100,9 +100,9 @@ func TestAPrimaryThatIsLostWithItsHostIsReplaced(t *testing.T) {
 	}
 }
 
-// The primary is cut off from everybody, and its database goes on: its guard takes
-// its writes before another is promoted, which lab.holds sees to.
-func TestAPrimaryThatIsCutOffIsFencedAndReplaced(t *testing.T) {
+// The primary's host is partitioned while its database keeps running. The guard must fence it
+// before a replica is promoted, which lab.holds checks.
+func TestPartitionedPrimaryIsFencedAndReplaced(t *testing.T) {
 	inLab(t, 31, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		l.write(old, "before")
@@ -122,8 +122,8 @@ func TestAPrimaryThatIsCutOffIsFencedAndReplaced(t *testing.T) {
 	})
 }
 
-// A leader that was cut off a moment ago does not know it yet. It grants nothing.
-func TestALeaderThatIsCutOffGrantsNothing(t *testing.T) {
+// A newly partitioned leader still believes that it leads, but must not grant a lease.
+func TestPartitionedLeaderGrantsNoLease(t *testing.T) {
 	inLab(t, 37, three, func(t *testing.T, l *lab) {
 		r, primary := l.watched("5s")
 		_, leader, _ := l.report()
@@ -142,10 +142,9 @@ func TestALeaderThatIsCutOffGrantsNothing(t *testing.T) {
 	})
 }
 
-// A unit that may come up with writes by itself makes a lease worthless: its node
-// gives up the primary, is none again, and does not even start it, until that is
-// mended.
-func TestAUnitThatMayComeUpWithWritesHoldsNoLease(t *testing.T) {
+// A unit that can start the database writable defeats the lease. Until the unit is fixed, its node
+// gives up the primary role, is not promoted, and does not start the database.
+func TestUnitThatCanStartWritableGetsNoLease(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		l.write(old, "before")
@@ -183,7 +182,7 @@ func TestAUnitThatMayComeUpWithWritesHoldsNoLease(t *testing.T) {
 	})
 }
 
-// Its agent dies and stays away, its database goes on.
+// The primary's agent dies and stays down while its database keeps running.
 func TestAPrimaryWithoutItsAgentIsFencedAndReplaced(t *testing.T) {
 	inLab(t, 32, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
@@ -195,8 +194,8 @@ func TestAPrimaryWithoutItsAgentIsFencedAndReplaced(t *testing.T) {
 	})
 }
 
-// An agent that is back within the lease costs its database nothing.
-func TestAnAgentThatIsBackInTimeKeepsThePrimary(t *testing.T) {
+// An agent that restarts before the lease expires does not disturb its database.
+func TestAgentRestartWithinLeaseKeepsPrimary(t *testing.T) {
 	inLab(t, 33, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("20s")
 		for range 5 {
@@ -213,8 +212,8 @@ func TestAnAgentThatIsBackInTimeKeepsThePrimary(t *testing.T) {
 	})
 }
 
-// A database that ended on a host that lives is started again in its place.
-func TestACrashedDatabaseIsRevivedInPlace(t *testing.T) {
+// A database that crashes on a healthy host is restarted there.
+func TestCrashedDatabaseIsRestartedInPlace(t *testing.T) {
 	inLab(t, 34, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		l.write(old, "before")
@@ -255,7 +254,7 @@ func TestAgentsRestartUnderALongerLease(t *testing.T) {
 	})
 }
 
-// Most agents are gone: nothing is promoted, and the primary fences itself.
+// Without a quorum no replica is promoted, and the primary fences itself.
 func TestWithoutAMajorityThePrimaryFencesItself(t *testing.T) {
 	inLab(t, 36, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
@@ -295,8 +294,8 @@ func TestTwoVotersAreTooFewForAutomaticFailover(t *testing.T) {
 	})
 }
 
-// A stop that is announced hands the primary over first.
-func TestAStopOfThePrimaryHandsItOver(t *testing.T) {
+// A graceful stop of the primary's agent switches over first.
+func TestStoppingPrimaryAgentSwitchesOver(t *testing.T) {
 	inLab(t, 38, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		l.write(old, "before")
@@ -305,7 +304,8 @@ func TestAStopOfThePrimaryHandsItOver(t *testing.T) {
 		}
 		after := l.replaced(before, 10*time.Second)
 		l.lostNone(after)
-		// Nobody could tell it later: its agent is away, and it would serve old data.
+		// With its agent down, the old primary could not be reconfigured later and would serve
+		// stale data.
 		if in, err := old.db.Status(t.Context()); err != nil || in.Following != l.primary(after).cfg.Database.Address || in.Fenced {
 			t.Errorf("the database of the node that stopped: got %+v, %v; want it to follow %s", in, err, l.primary(after).name)
 		}
@@ -321,8 +321,8 @@ func TestAStopOfThePrimaryHandsItOver(t *testing.T) {
 	})
 }
 
-// A database that accepts writes stood on a host before its agent did. Nobody
-// has said yet what it is to the cluster, and no lease was ever given.
+// A writable database predates the agent on its host. It has not been adopted and has never had a
+// lease.
 func TestADatabaseThatIsNotAdoptedYetIsLeftAlone(t *testing.T) {
 	inLab(t, 40, three, func(t *testing.T, l *lab) {
 		h := l.hosts["n2"]
@@ -352,8 +352,7 @@ func TestADatabaseThatIsNotAdoptedYetIsLeftAlone(t *testing.T) {
 	})
 }
 
-// It may end before anybody says what it is to the cluster. Then nothing of ours starts
-// it, as only its owner knows how that is done.
+// If a database exits before it is adopted, Ferryman does not start it: only its owner knows how.
 func TestADatabaseThatIsNotAdoptedYetIsNotStarted(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
 		h := l.hosts["n2"]
@@ -383,7 +382,7 @@ func TestADatabaseThatIsNotAdoptedYetIsNotStarted(t *testing.T) {
 	})
 }
 
-// stands has a database with data run and accept writes on a host without an agent.
+// stands runs a writable database with data on a host that has no agent.
 func (l *lab) stands(h *host) {
 	l.t.Helper()
 	if err := h.units.Start(l.t.Context(), systemd.Unit{Name: "db", Exec: []string{"fakedb", "1.0"}}); err != nil {
@@ -396,9 +395,8 @@ func (l *lab) stands(h *host) {
 	}
 }
 
-// In manual mode nothing is fenced without a person: also no replica that does
-// not answer when its agent starts.
-func TestInManualModeAnAgentFencesNothingThatHangs(t *testing.T) {
+// In manual mode only an operator fences, even if a replica is unresponsive when its agent starts.
+func TestManualModeDoesNotFenceHungDatabase(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		h := l.others(leader)[0]
@@ -417,9 +415,9 @@ func TestInManualModeAnAgentFencesNothingThatHangs(t *testing.T) {
 	})
 }
 
-// The guard dies under a lease, and the first time that the agent wants to end
-// the database itself, it cannot: it tries on.
-func TestAnAgentWithoutItsGuardEndsTheDatabaseItself(t *testing.T) {
+// The guard dies while a lease is held. The agent's first attempt to kill the database fails, and
+// it must retry.
+func TestAgentKillsDatabaseIfGuardIsDead(t *testing.T) {
 	inLab(t, 42, three, func(t *testing.T, l *lab) {
 		l.form()
 		for _, h := range l.hosts {
@@ -445,8 +443,7 @@ func TestAnAgentWithoutItsGuardEndsTheDatabaseItself(t *testing.T) {
 	})
 }
 
-// A primary that hangs is killed and replaced: that it accepted writes when it
-// was heard last says nothing.
+// A hung primary is killed and replaced, although it was writable when last observed.
 func TestAPrimaryThatHangsIsReplaced(t *testing.T) {
 	inLab(t, 43, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
@@ -459,9 +456,9 @@ func TestAPrimaryThatHangsIsReplaced(t *testing.T) {
 	})
 }
 
-// The mode becomes manual while the primary is lost: nothing is replaced, and
-// the log stays quiet.
-func TestTheModeBecomesManualWhileThePrimaryIsLost(t *testing.T) {
+// Failover becomes manual while the primary is down: no replica is promoted, and the Raft log does
+// not grow.
+func TestNoFailoverAfterSwitchToManualMode(t *testing.T) {
 	inLab(t, 44, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("20s")
 		old.die()
@@ -480,9 +477,9 @@ func TestTheModeBecomesManualWhileThePrimaryIsLost(t *testing.T) {
 	})
 }
 
-// Of two replicas one has a write, and does not answer when the primary is lost:
-// the other waits for it, and says so.
-func TestAFailoverWaitsForWhoMayHoldMore(t *testing.T) {
+// Only one of two replicas has the last write, and it is unreachable when the primary fails. The
+// failover waits for it and reports why.
+func TestFailoverWaitsForReplicaThatMayBeAhead(t *testing.T) {
 	inLab(t, 46, five, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		holder := l.others(old)[0]
@@ -512,7 +509,7 @@ func TestAFailoverWaitsForWhoMayHoldMore(t *testing.T) {
 	})
 }
 
-// All hosts lose their power at once, with writes that only some of them have.
+// All hosts lose power at once, with writes that only some of them have.
 func TestAllHostsLosePower(t *testing.T) {
 	for _, ttl := range []string{"1s", "20s"} {
 		t.Run(ttl, func(t *testing.T) {
@@ -539,7 +536,7 @@ func TestAllHostsLosePower(t *testing.T) {
 	}
 }
 
-// Twenty in a row, with a person's word where the cluster asks for it.
+// Twenty consecutive failovers, confirmed by the operator whenever the cluster requires it.
 func TestTwentyFailovers(t *testing.T) {
 	testflag.Slow(t)
 	inLab(t, 39, three, func(t *testing.T, l *lab) {
@@ -549,7 +546,7 @@ func TestTwentyFailovers(t *testing.T) {
 			l.write(old, fmt.Sprint("write ", i))
 			old.die()
 			if i%3 == 2 {
-				// The leader may be new in this moment.
+				// The leader may have just changed.
 				l.until("a person's word", time.Minute, func(model.Report) bool {
 					return l.ask(model.Request{Kind: model.RequestFailover, By: "a person"}) == nil
 				})
@@ -562,7 +559,7 @@ func TestTwentyFailovers(t *testing.T) {
 	})
 }
 
-// ask has the leader take a request.
+// ask submits a request to the leader.
 func (l *lab) ask(r model.Request) error {
 	_, leader, ok := l.report()
 	if !ok {
@@ -575,8 +572,8 @@ func (l *lab) ask(r model.Request) error {
 	return b.Request(l.t.Context(), r)
 }
 
-// Two databases and a witness, which only votes: enough to decide.
-func TestAWitnessMakesTwoDatabasesEnough(t *testing.T) {
+// Two databases and a witness, which only votes, are enough for automatic failover.
+func TestFailoverWithTwoDatabasesAndWitness(t *testing.T) {
 	inLab(t, 58, three, func(t *testing.T, l *lab) {
 		l.hosts["n3"].cfg.Node.Witness = true
 		l.hosts["n1"].found()

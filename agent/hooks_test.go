@@ -15,9 +15,9 @@ import (
 	"ferryman/model"
 )
 
-// TestProgramsFollowThePrimary has a program on each host note what it hears, in one file: the old
-// primary's gives its role up before the new one's has it.
-func TestProgramsFollowThePrimary(t *testing.T) {
+// Each host's hook appends its events to one file. The old primary's hook must report losing the
+// role before the new primary's hook reports gaining it.
+func TestHooksSeeRoleChangesInOrder(t *testing.T) {
 	dir := t.TempDir()
 	heard, program := filepath.Join(dir, "heard"), filepath.Join(dir, "program")
 	syscall.ForkLock.RLock()
@@ -74,7 +74,7 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 			})
 		})
 
-		// An agent that is started anew tells nothing that was told.
+		// A restarted agent does not repeat events.
 		for _, name := range []string{from, to} {
 			if err := l.hosts[name].stop(); err != nil {
 				t.Fatal(err)
@@ -87,7 +87,7 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 			t.Errorf("after a restart of agents: heard %q", got)
 		}
 
-		// A parameter's way round the cluster.
+		// Roll out a parameter change.
 		l.doc.set(document(3, 9, "  restartGeneration: 1"))
 		l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return r.State.Rollout != nil && r.State.Rollout.Generation == 9 && !r.State.Rollout.Open()

@@ -35,8 +35,7 @@ import (
 
 const clusterID = "orders-0123"
 
-// lab is hosts in one process and in virtual time. It lives in a bubble of
-// testing/synctest.
+// lab simulates hosts in one process, in the virtual time of a testing/synctest bubble.
 type lab struct {
 	t     testing.TB
 	links *cluster.Network
@@ -46,10 +45,10 @@ type lab struct {
 	doc   *documents
 	log   *slog.Logger
 	hosts map[string]*host
-	boot  time.Time // where the clock of every host began
+	boot  time.Time // the origin of every host's clock
 }
 
-// host is a machine: what outlives its agent.
+// host is a machine, with the state that survives an agent restart.
 type host struct {
 	lab      *lab
 	name     string
@@ -61,9 +60,9 @@ type host struct {
 	guard    *fakelease.Guard
 	cfg      config.Config
 	running  *running
-	unfit    atomic.Value      // string; what the agent sees wrong with the database's unit
-	change   func(*agent.Deps) // nil, or what is another than usual from the next start of the agent on
-	refusals int               // how often the service manager refuses to kill, from the next start of the agent on
+	unfit    atomic.Value      // string; the problem that the agent finds in the database's unit
+	change   func(*agent.Deps) // if set, modifies the dependencies at the next agent start
+	refusals int               // how many kills the service manager refuses after the next agent start
 }
 
 // stubborn is a service manager that refuses to kill for a while.
@@ -96,7 +95,7 @@ func (u *firstStopFails) Stop(ctx context.Context, name string) error {
 	return u.Units.Stop(ctx, name)
 }
 
-// running is a process of the agent.
+// running is a running agent.
 type running struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -157,13 +156,13 @@ func (h *host) wipe() {
 	}}
 	h.cfg = config.Default()
 	h.cfg.Node.Name, h.cfg.Node.Address, h.cfg.DataDir, h.cfg.TLS.Dir = h.name, h.name+":7440", h.dir, filepath.Join(h.dir, "tls")
-	h.cfg.ControlSocket = "" // a real socket, on which virtual time would stand still
+	h.cfg.ControlSocket = "" // a real socket would block virtual time
 	h.cfg.Join = []string{"n1:7440", "n2:7440", "n3:7440"}
 	h.cfg.Database.Engine, h.cfg.Database.Address = "fake", database
 	h.certify(365 * 24 * time.Hour)
 }
 
-// certify gives the host a certificate, and the authority's key, as releases before did.
+// certify gives the host a certificate and the CA key, as older releases did.
 func (h *host) certify(life time.Duration) {
 	l := h.lab
 	l.t.Helper()
@@ -180,15 +179,14 @@ func (h *host) certify(life time.Duration) {
 	}
 }
 
-// found allows the host to found the cluster.
+// found allows the host to bootstrap the cluster.
 func (h *host) found() {
 	if err := cluster.WriteMarker(h.dir, cluster.Marker{Cluster: "orders"}); err != nil {
 		h.lab.t.Fatal(err)
 	}
 }
 
-// start runs the agent until it is stopped. One that asks for it is started
-// anew, as a service manager does.
+// start runs the agent until it is stopped, and restarts it on request as a service manager would.
 func (h *host) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &running{cancel: cancel, done: make(chan struct{})}
@@ -242,22 +240,21 @@ func (h *host) dependencies() agent.Deps {
 	}
 }
 
-// stop ends the agent in order and returns what Run did.
+// stop shuts the agent down gracefully and returns Run's error.
 func (h *host) stop() error {
 	h.running.cancel()
 	<-h.running.done
 	return h.running.err
 }
 
-// crash ends the agent as kill -9 does, as far as others can tell: it says
-// nothing more. The database goes on unless the host is gone too.
+// crash simulates kill -9: the agent sends nothing more. The database keeps running.
 func (h *host) crash() {
 	h.lab.links.Isolate(h.cfg.Node.Address)
 	_ = h.stop()
 	h.lab.links.Rejoin(h.cfg.Node.Address)
 }
 
-// die ends the host with all that runs on it, as a power failure does.
+// die simulates a power failure of the host.
 func (h *host) die() {
 	h.lab.links.Isolate(h.cfg.Node.Address)
 	h.guard.Die()
@@ -266,16 +263,16 @@ func (h *host) die() {
 	h.lab.links.Rejoin(h.cfg.Node.Address)
 }
 
-// boots starts a host that died, on its disk.
+// boots restarts a dead host with its old disk.
 func (h *host) boots() {
 	h.guard.Revive()
 	h.start()
 }
 
-// clock is every host's, which in virtual time run alike.
+// clock returns the hosts' clock, which is the same for all in virtual time.
 func (l *lab) clock() time.Duration { return time.Since(l.boot) }
 
-// backend is the agent as others see it; false while it does not serve.
+// backend returns the agent's peer interface, or false if it is not serving.
 func (h *host) backend() (rpc.Peer, bool) {
 	h.lab.net.mu.Lock()
 	defer h.lab.net.mu.Unlock()
@@ -286,7 +283,7 @@ func (h *host) backend() (rpc.Peer, bool) {
 	return e.backend, true
 }
 
-// report is what the leader knows, with its host.
+// report returns the leader's report and the leader's host.
 func (l *lab) report() (model.Report, *host, bool) {
 	var newest model.Report
 	var leader *host
@@ -295,7 +292,7 @@ func (l *lab) report() (model.Report, *host, bool) {
 		if !ok {
 			continue
 		}
-		// A leader that was cut off may not know yet that it is none.
+		// A partitioned leader may not know yet that it has been deposed.
 		if r, err := b.Report(context.Background()); err == nil && r.View.Term > newest.View.Term {
 			newest, leader = r, h
 		}
@@ -342,9 +339,8 @@ func describe(r model.Report, leads bool) string {
 	return b.String()
 }
 
-// settled tells that n nodes are members with a healthy database, of which one
-// is the primary, an odd number of them with a vote, no more than max_voters, and
-// that nothing is open.
+// settled returns a predicate: n members have healthy databases, one is the primary, the number of
+// voters is odd and at most max_voters, and no work is pending.
 func settled(n int) func(model.Report) bool {
 	return func(r model.Report) bool {
 		if len(r.State.Members) != n || r.State.Primary.Epoch == 0 || len(r.View.Raft) != n {
@@ -374,7 +370,7 @@ func settled(n int) func(model.Report) bool {
 	}
 }
 
-// member is the recorded member of that name.
+// member returns the member with the given name.
 func member(r model.Report, name string) (model.Member, bool) {
 	for _, m := range r.State.Members {
 		if m.Name == name && !m.Lost {
@@ -384,7 +380,7 @@ func member(r model.Report, name string) (model.Member, bool) {
 	return model.Member{}, false
 }
 
-// id is a node's, by its name.
+// id returns the ID of the named node.
 func (l *lab) id(r model.Report, name string) model.NodeID {
 	l.t.Helper()
 	m, ok := member(r, name)
@@ -394,7 +390,7 @@ func (l *lab) id(r model.Report, name string) model.NodeID {
 	return m.ID
 }
 
-// others are the hosts but h.
+// others returns all hosts except h.
 func (l *lab) others(h *host) (list []*host) {
 	for _, name := range slices.Sorted(maps.Keys(l.hosts)) {
 		if o := l.hosts[name]; o != h {
@@ -404,7 +400,7 @@ func (l *lab) others(h *host) (list []*host) {
 	return list
 }
 
-// holds fails the test if what must always be true is not.
+// holds fails the test if an invariant is violated.
 func (l *lab) holds() {
 	l.t.Helper()
 	if p := l.db.Primaries(); len(p) > 1 {
@@ -423,7 +419,7 @@ func (l *lab) form() (model.Report, *host) {
 	return l.until("formed", 5*time.Minute, settled(len(l.hosts)))
 }
 
-// close ends every agent: a bubble must be empty in the end.
+// close stops every agent, because no goroutine may outlive the bubble.
 func (l *lab) close() {
 	for _, h := range l.hosts {
 		if h.running != nil {
@@ -459,7 +455,7 @@ rollout: {canary: 0, minHealthy: 1s}
 `, generation, nodes, more)
 }
 
-// documents is a source whose content a test sets.
+// documents is a desired-state source whose content the test sets.
 type documents struct {
 	mu      sync.Mutex
 	raw     string

@@ -20,7 +20,7 @@ import (
 	"ferryman/systemd"
 )
 
-// stuck is what a test has hang, whatever time whoever asks it has.
+// stuck blocks its callers on demand, regardless of their deadlines.
 type stuck struct {
 	mu   sync.Mutex
 	gate chan struct{} // nil while nothing hangs
@@ -85,8 +85,7 @@ func (h stuckHosts) Current(context.Context) ([]string, bool, error) {
 
 func (h stuckHosts) Report(context.Context, model.Report) error { return model.ErrUnsupported }
 
-// serviceManager plays systemd's end of the notify socket, outside of the bubble that asks it what
-// came.
+// serviceManager simulates systemd's end of the notify socket. It runs outside the synctest bubble.
 func serviceManager(t *testing.T) (said func() []string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "fm") // a socket's path must be short
@@ -135,12 +134,11 @@ func serviceManager(t *testing.T) (said func() []string) {
 	}
 }
 
-// The watchdog is told that an agent lives for as long as each of its loops goes round, and not
-// when one hangs.
+// The agent pings the systemd watchdog only while all of its loops make progress.
 func TestTheWatchdogSeesALoopThatHangs(t *testing.T) {
 	for _, test := range []struct {
 		name, loop string
-		found      bool // a cluster of this host
+		found      bool // bootstrap a cluster on this host
 		automatic  bool
 		change     func(*agent.Deps, *stuck)
 	}{
@@ -168,7 +166,7 @@ func TestTheWatchdogSeesALoopThatHangs(t *testing.T) {
 					l.doc.set(document(1, 1, more))
 					l.until("formed", 5*time.Minute, settled(1))
 				}
-				// pings counts those of a time, and returns what was said of a hang.
+				// pings counts the pings during a period, and returns any report of a hang.
 				pings := func(of time.Duration) (n int, hangs string) {
 					time.Sleep(of)
 					synctest.Wait()
@@ -187,7 +185,7 @@ func TestTheWatchdogSeesALoopThatHangs(t *testing.T) {
 					t.Errorf("in ten minutes: got %d pings and %q, want one every 15 s", n, hangs)
 				}
 				s.hang()
-				pings(2 * time.Minute) // its next turn may be a minute away
+				pings(2 * time.Minute) // the next iteration may be a minute away
 				if n, hangs := pings(time.Minute); n != 0 || !strings.Contains(hangs, test.loop+" loop is stuck") {
 					t.Errorf("while it hangs: got %d pings and %q, want none", n, hangs)
 				}
@@ -203,9 +201,8 @@ func TestTheWatchdogSeesALoopThatHangs(t *testing.T) {
 	}
 }
 
-// The service manager is asked for the time that a handover may take, or it would kill the agent in
-// its middle.
-func TestAHandoverAsksForTime(t *testing.T) {
+// The agent extends its stop timeout, so that systemd does not kill it during the switchover.
+func TestShutdownExtendsSystemdTimeout(t *testing.T) {
 	said := serviceManager(t)
 	synctest.Test(t, func(t *testing.T) {
 		l := newLab(t, 62, "n1", "n2", "n3")

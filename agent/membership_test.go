@@ -15,10 +15,9 @@ import (
 	"ferryman/model"
 )
 
-// A node that was thrown out hears so, stops its database, and does not come back: not
-// on its disk, not as a new node with what its disk knew, and not with a certificate that
-// it made itself with the authority's key.
-func TestWhoIsThrownOutStaysOut(t *testing.T) {
+// A revoked node stops its database and cannot rejoin: neither with its disk, nor as a new node
+// with its old credentials, nor with a certificate that it signed with the CA key.
+func TestRevokedNodeCannotRejoin(t *testing.T) {
 	inLab(t, 21, four, func(t *testing.T, l *lab) {
 		r, leader := l.form()
 		out := l.others(leader)[0]
@@ -61,12 +60,12 @@ func TestWhoIsThrownOutStaysOut(t *testing.T) {
 		out.wipe()
 		out.cfg.TLS.Dir = certificates
 		stays("with an empty data directory and its old certificate")
-		out.wipe() // which has the authority sign a new one
+		out.wipe() // gets a new certificate from the CA
 		stays("with a certificate of the authority")
 	})
 }
 
-// Every member gets a new key, one that is away when it is back, and none is shut out.
+// Every member gets a new key, an offline member when it returns, and none is locked out.
 func TestKeysAreRenewed(t *testing.T) {
 	inLab(t, 23, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
@@ -96,8 +95,8 @@ func TestKeysAreRenewed(t *testing.T) {
 	})
 }
 
-// Certificates run out while a host is away; it comes back by its key.
-func TestAnExpiredCertificateStopsNobody(t *testing.T) {
+// Certificates expire while a host is offline. The host is still recognized by its key.
+func TestMemberWithExpiredCertificateRejoins(t *testing.T) {
 	inLab(t, 22, three, func(t *testing.T, l *lab) {
 		for _, h := range l.hosts {
 			h.certify(10 * time.Minute)
@@ -117,9 +116,9 @@ func TestAnExpiredCertificateStopsNobody(t *testing.T) {
 	})
 }
 
-// A node that cannot renew its certificate says so in time, goes on, and says no more of it
-// once it could.
-func TestACertificateThatIsNotRenewedIsTold(t *testing.T) {
+// A node that cannot renew its certificate warns in time and keeps running. The warning clears
+// after the renewal.
+func TestFailedCertificateRenewalIsReported(t *testing.T) {
 	inLab(t, 24, three, func(t *testing.T, l *lab) {
 		for _, h := range l.hosts {
 			h.certify(10 * time.Minute)
@@ -139,7 +138,7 @@ func TestACertificateThatIsNotRenewedIsTold(t *testing.T) {
 				return settled(3)(r)
 			}
 		}
-		// Nobody, not even root, can put a file in the place of a directory.
+		// Even root cannot replace a directory with a file.
 		file := filepath.Join(stuck.cfg.TLS.Dir, "node.crt")
 		if err := errors.Join(os.Remove(file), os.MkdirAll(filepath.Join(file, "in the way"), 0o700)); err != nil {
 			t.Fatal(err)
@@ -159,11 +158,11 @@ func TestACertificateThatIsNotRenewedIsTold(t *testing.T) {
 	})
 }
 
-// A host that was made from a copy of another's disk does not take that one's place.
-func TestACopiedDiskIsNobody(t *testing.T) {
+// A host cloned from another host's disk does not replace the original.
+func TestClonedDiskDoesNotReplaceMember(t *testing.T) {
 	inLab(t, 24, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
-		time.Sleep(10 * time.Second) // virtual; each has told its key
+		time.Sleep(10 * time.Second) // virtual; lets every node publish its key
 		original, copied := l.others(leader)[0], l.host("n4")
 		raw, err := os.ReadFile(filepath.Join(original.dir, "node-id"))
 		if err == nil {
@@ -186,11 +185,11 @@ func TestACopiedDiskIsNobody(t *testing.T) {
 	})
 }
 
-// A member takes another key while it runs, if the cluster admitted that for its name.
+// A running member switches to a new key if the cluster has admitted that key for its name.
 func TestACertificateIsIssuedToAMember(t *testing.T) {
 	inLab(t, 26, three, func(t *testing.T, l *lab) {
 		r, leader := l.form()
-		time.Sleep(10 * time.Second) // virtual; each has told its key
+		time.Sleep(10 * time.Second) // virtual; lets every node publish its key
 		member := l.others(leader)[0]
 		req, private, err := identity.NewRequest(member.name)
 		if err != nil {

@@ -17,14 +17,14 @@ import (
 	"ferryman/model"
 )
 
-// memory joins agents in one process. Raft's messages and ours pass the same
-// links, with the same faults, and the same authorisation as on the wire.
+// memory is an in-process network. Raft messages and peer calls share its links and faults, and are
+// authorized as on the real network.
 type memory struct {
 	links *cluster.Network
 
 	mu   sync.Mutex
 	ends map[string]*end
-	// open are addresses whose links are cut for Raft only.
+	// open holds the addresses whose partitions affect only Raft.
 	open map[string]bool
 }
 
@@ -32,7 +32,7 @@ func newMemory(links *cluster.Network) *memory {
 	return &memory{links: links, ends: map[string]*end{}, open: map[string]bool{}}
 }
 
-// pass is the links' word, except where only Raft is cut.
+// pass applies the link's faults, unless only Raft is partitioned.
 func (m *memory) pass(from, to string) bool {
 	m.mu.Lock()
 	open := m.open[from] || m.open[to]
@@ -40,7 +40,7 @@ func (m *memory) pass(from, to string) bool {
 	return open || m.links.Pass(from, to)
 }
 
-// onlyRaft has cuts of the address concern Raft's messages only, or not.
+// onlyRaft sets whether partitions of the address affect only Raft messages.
 func (m *memory) onlyRaft(address string, only bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -59,7 +59,7 @@ type end struct {
 	calls   sync.WaitGroup
 }
 
-// join is an agent's Deps.Network.
+// join implements Deps.Network.
 func (m *memory) join(cfg config.Config, id *identity.Identity, members *rpc.Members, _ *slog.Logger) (agent.Network, error) {
 	return &end{m: m, name: cfg.Node.Name, address: cfg.Node.Address, members: members, id: id}, nil
 }
@@ -87,13 +87,13 @@ func (e *end) Peer(name, address string) (agent.Peer, error) {
 	return &line{from: e, name: name, address: address}, nil
 }
 
-// line is how one agent calls another.
+// line is a connection from one agent to another.
 type line struct {
 	from          *end
 	name, address string
 }
 
-// call passes the network there and back; what is lost looks like a silent peer.
+// call simulates a round trip. A lost message looks like an unresponsive peer.
 func call[T any](ctx context.Context, l *line, method string, message any, f func(context.Context, rpc.Peer) (T, error)) (T, error) {
 	var none T
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -139,7 +139,7 @@ func call[T any](ctx context.Context, l *line, method string, message any, f fun
 	return travel(got), nil
 }
 
-// travel is what the wire does to a value: nothing is shared afterwards.
+// travel copies a value by serializing it, so that sender and receiver share no memory.
 func travel[T any](v T) (out T) {
 	raw, err := json.Marshal(v)
 	if err == nil {

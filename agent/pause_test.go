@@ -40,7 +40,7 @@ func (l *lab) requireRefusal(r model.Request, want string) {
 	}
 }
 
-// promoteByHand makes the database writable behind its agent's back.
+// promoteByHand makes the database writable without its agent's knowledge.
 func (h *host) promoteByHand(r model.Report) {
 	args := model.Args{Epoch: r.State.Primary.Epoch + 1}
 	if _, err := h.db.Do(context.Background(), model.OpPromote, args); err != nil {

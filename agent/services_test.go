@@ -14,7 +14,7 @@ import (
 	"ferryman/systemd"
 )
 
-// neighbour is a database without a primary: its engine and its program.
+// neighbour is the engine and process of a service that has no primary.
 type neighbour struct{ runs atomic.Bool }
 
 func (n *neighbour) Start([]string, func(int)) error { n.runs.Store(true); return nil }
@@ -35,9 +35,9 @@ func (n *neighbour) Command(context.Context, string) (dbhooks.Command, error) {
 	return dbhooks.Command{Exec: []string{"neighbour"}}, nil
 }
 
-// A lease concerns the service that can be the primary. What stands beside it on the node keeps
-// nobody from a lease, and lives on when that is over.
-func TestALeaseIsNoConcernOfItsNeighbours(t *testing.T) {
+// A lease covers only the service that can be primary. Other services on the node do not block the
+// lease, and survive its expiry.
+func TestLeaseDoesNotAffectOtherServices(t *testing.T) {
 	inLab(t, 70, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("5s")
 		sql := &neighbour{}

@@ -40,7 +40,7 @@ func (l *lab) trust(keys ...byte) {
 	}
 }
 
-// restart starts the agents anew, one after the other.
+// restart restarts the agents one at a time.
 func (l *lab) restart(hosts ...*host) {
 	l.t.Helper()
 	for _, h := range hosts {
@@ -55,7 +55,7 @@ func (l *lab) restart(hosts ...*host) {
 	}
 }
 
-// wrap puts a document of cluster orders into an envelope.
+// wrap puts a desired state of the cluster "orders" into an envelope.
 func wrap(text string, keys ...byte) source.Envelope {
 	e := source.Envelope{Type: source.PayloadType, Payload: []byte("cluster: orders\n" + text)}
 	for _, n := range keys {
@@ -77,8 +77,7 @@ rollout: {canary: 0, minHealthy: 1s}
 `, generation, strings.Repeat("2", 64))
 }
 
-// formSigned forms a cluster whose hosts trust keys, by a document of
-// generation 1.
+// formSigned forms a cluster whose hosts trust the keys, with a desired state of generation 1.
 func (l *lab) formSigned(keys ...byte) (model.Report, *host) {
 	l.t.Helper()
 	l.hosts["n1"].found()
@@ -101,9 +100,9 @@ func upgraded(r model.Report) bool {
 	return true
 }
 
-// The api-server is the attacker's, who has every document that was ever
-// signed and no key. It can hold updates back, and nothing else.
-func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
+// An attacker controls the api-server and has every desired state ever signed, but no key. The
+// attacker can only withhold updates.
+func TestCompromisedAPIServerCanOnlyWithholdUpdates(t *testing.T) {
 	inLab(t, 31, three, func(t *testing.T, l *lab) {
 		l.trust(1, 2)
 		l.formSigned(1)
@@ -119,7 +118,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 		otherType.Sign(signingKey(1))
 		swapped := wrap(upgradeTo2(9))
 		swapped.Signatures = wrap(document(3, 2, "  restartGeneration: 1"), 1).Signatures
-		stolen := wrap(upgradeTo2(9), 9) // a key of the attacker's own, under a good name
+		stolen := wrap(upgradeTo2(9), 9) // the attacker's key under a trusted name
 		stolen.Signatures[0].KeyID = signingKey(1).Public().ID
 		expired := signed(strings.Replace(upgradeTo2(9), "nodes:", "expires: 2000-01-01T00:00:00Z\nnodes:", 1), 1)
 
@@ -148,7 +147,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 				t.Errorf("the newest event is %+v, want a bad one that says %q", e, a.told)
 			}
 		}
-		// Now all of it at random, faster than anybody reads, and good ones in between.
+		// Now serve all attacks in random order, faster than agents poll, mixed with valid updates.
 		rng := rand.New(rand.NewPCG(31, 1))
 		for range 2000 {
 			switch n := rng.IntN(len(attacks) + 3); {
@@ -182,21 +181,21 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 				t.Errorf("%s staged %d releases", name, got)
 			}
 		}
-		// And who holds the key is still heard.
+		// A correctly signed update is still accepted.
 		l.doc.set(signed(strings.Replace(upgradeTo2(3), `"2.0"}`, `"2.0", restartGeneration: 1}`, 1), 2))
 		l.until("upgraded", 10*time.Minute, upgraded)
 	})
 }
 
-// The leader was started without keys, and takes what nobody signed. Nodes that
-// have keys carry none of it out, and say so.
-func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
+// A leader without signing keys accepts an unsigned desired state. Nodes that have keys refuse its
+// steps and report why.
+func TestNodesWithKeysRefuseUnsignedUpgrade(t *testing.T) {
 	testflag.Slow(t)
 	inLab(t, 32, three, func(t *testing.T, l *lab) {
 		l.trust(1)
 		before, leader := l.formSigned(1)
 		leader.trusts()
-		// Only this one is to lead: the others cannot, while it is away.
+		// Stop this leader to restart it as the only node without keys.
 		if err := leader.stop(); err != nil {
 			t.Fatal(err)
 		}
@@ -245,7 +244,7 @@ func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
 			t.Errorf("the primary or the members are others\n%s", describe(after, true))
 		}
 
-		// Its keys, and a document that is signed, end it.
+		// Giving the leader its keys and a signed desired state resolves the problem.
 		l.doc.set(signed(upgradeTo2(3), 1))
 		leader.trusts(1)
 		l.restart(leader)
@@ -253,7 +252,7 @@ func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
 	})
 }
 
-// lead has a host lead: the others are cut off until it does.
+// lead makes a host the leader by partitioning the others until it is elected.
 func (l *lab) lead(h *host) {
 	l.t.Helper()
 	for range 20 {
@@ -272,8 +271,8 @@ func (l *lab) lead(h *host) {
 	l.t.Fatalf("%s does not come to lead", h.name)
 }
 
-// Documents become signed, and the key is replaced, while the cluster runs: the
-// same content under the same generation gets other signatures.
+// Signing is enabled and the key is rotated while the cluster runs. The content and generation stay
+// the same; only the signatures change.
 func TestKeysAreIntroducedAndRotated(t *testing.T) {
 	inLab(t, 33, three, func(t *testing.T, l *lab) {
 		text := document(3, 1, "")

@@ -57,9 +57,9 @@ func TestANodeThatComesLaterJoins(t *testing.T) {
 	})
 }
 
-// The leader's host goes silent; the others go on, and it comes back with what
-// it had.
-func TestALostLeaderIsSucceededAndComesBack(t *testing.T) {
+// The leader's host becomes unreachable. The others elect a new leader, and the host rejoins with
+// its old state.
+func TestFailedLeaderIsReplacedAndRejoins(t *testing.T) {
 	inLab(t, 3, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		leader.crash()
@@ -110,9 +110,8 @@ func ids(r model.Report) map[string]model.NodeID {
 	return m
 }
 
-// A leader that is cut off commits nothing more, and what it asks for is not
-// carried out once the others have another.
-func TestACutOffLeaderIsNotObeyed(t *testing.T) {
+// A partitioned leader commits nothing, and its steps are refused once a new leader is elected.
+func TestStepsOfPartitionedLeaderAreRefused(t *testing.T) {
 	inLab(t, 5, three, func(t *testing.T, l *lab) {
 		before, old := l.form()
 		oldBackend, _ := old.backend()
@@ -128,7 +127,7 @@ func TestACutOffLeaderIsNotObeyed(t *testing.T) {
 			t.Error("the request of the leader that was cut off holds")
 		}
 
-		// An open step of the new leader, asked for under the old term.
+		// Request a pending step of the new leader under the old term.
 		other := l.others(old)[0]
 		other.db.Takes(func(model.Op) time.Duration { return time.Hour })
 		b, _ := other.backend()
@@ -146,8 +145,8 @@ func TestACutOffLeaderIsNotObeyed(t *testing.T) {
 	})
 }
 
-// A disk that was lost makes a new node: it counts as caught up only once it
-// really is, although it has applied all of its empty log at once.
+// A node that lost its disk is a new node. It has trivially applied its empty Raft log, but must
+// not count as caught up until it is.
 func TestAWipedNodeIsANewNode(t *testing.T) {
 	inLab(t, 6, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
@@ -157,7 +156,7 @@ func TestAWipedNodeIsANewNode(t *testing.T) {
 		}
 		wiped.crash()
 		wiped.wipe()
-		// It hears nothing of Raft, and answers the leader all the same.
+		// The node receives no Raft messages but still answers the leader's calls.
 		l.net.onlyRaft(wiped.cfg.Node.Address, true)
 		l.links.Cut(leader.cfg.Node.Address, wiped.cfg.Node.Address)
 		wiped.start()
@@ -188,9 +187,9 @@ func TestAWipedNodeIsANewNode(t *testing.T) {
 	})
 }
 
-// The first host comes back with an empty disk while nobody can be reached: it
-// waits, and makes no second cluster.
-func TestAWipedFirstHostMakesNoSecondCluster(t *testing.T) {
+// The bootstrap host returns with an empty disk while its peers are unreachable. It waits instead
+// of bootstrapping a second cluster.
+func TestWipedBootstrapNodeDoesNotBootstrapAgain(t *testing.T) {
 	inLab(t, 7, three, func(t *testing.T, l *lab) {
 		l.form()
 		first := l.hosts["n1"]
@@ -260,9 +259,8 @@ func TestAStepRunsOnceAlthoughTheLeaderChanges(t *testing.T) {
 	})
 }
 
-// SIGTERM is a stop: the node stays a member, is away on purpose, and hands
-// leadership over first.
-func TestAStopIsAnnounced(t *testing.T) {
+// On SIGTERM the node transfers leadership, stays a member, and is marked as stopped on purpose.
+func TestGracefulStopIsAnnounced(t *testing.T) {
 	inLab(t, 9, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		began := time.Now()
@@ -285,7 +283,7 @@ func TestAStopIsAnnounced(t *testing.T) {
 	})
 }
 
-func TestLeaveOnTerminateIsForGood(t *testing.T) {
+func TestLeaveOnTerminateIsPermanent(t *testing.T) {
 	inLab(t, 10, four, func(t *testing.T, l *lab) {
 		for _, h := range l.hosts {
 			h.cfg.LeaveOnTerminate = true
@@ -315,7 +313,7 @@ func TestLeaveOnTerminateIsForGood(t *testing.T) {
 
 // A node is removed while it is unreachable. When it returns with its old disk, it stops its
 // database, although the first attempt fails, and exits.
-func TestANodeThatLeftWhileItWasAwayEnds(t *testing.T) {
+func TestNodeRemovedWhileOfflineExits(t *testing.T) {
 	inLab(t, 18, four, func(t *testing.T, l *lab) {
 		r, leader := l.form()
 		lost := l.others(leader)[0]
@@ -350,8 +348,7 @@ func TestANodeThatLeftWhileItWasAwayEnds(t *testing.T) {
 	})
 }
 
-// The leader, which is beside the primary as well, leaves: both go elsewhere
-// first.
+// The leader, which also hosts the primary, leaves. Both roles move to other nodes first.
 func TestTheLeaderLeaves(t *testing.T) {
 	inLab(t, 16, four, func(t *testing.T, l *lab) {
 		before, leader := l.form()
@@ -461,7 +458,7 @@ func TestANameBelongsToOneLiveNode(t *testing.T) {
 	})
 }
 
-func TestARefusedDocumentIsSaidOnce(t *testing.T) {
+func TestRejectedDesiredStateIsReportedOnce(t *testing.T) {
 	inLab(t, 15, []string{"n1"}, func(t *testing.T, l *lab) {
 		l.form()
 		for range 20 {
@@ -487,7 +484,7 @@ func TestARefusedDocumentIsSaidOnce(t *testing.T) {
 	})
 }
 
-func TestWhatIsNotThereIsNotAdopted(t *testing.T) {
+func TestMissingDatabaseIsNotAdopted(t *testing.T) {
 	inLab(t, 16, []string{"n1"}, func(t *testing.T, l *lab) {
 		l.hosts["n1"].found()
 		l.hosts["n1"].start()
@@ -512,12 +509,10 @@ func number(t *testing.T, variable string, fallback uint64) uint64 {
 	return n
 }
 
-// Faults that end: lost messages, links cut in one direction or both, agents
-// that die. Every other seed has automatic failover in force and a client that
-// writes to every instance; there hosts die with all that runs on them, and
-// guards. Nobody helps, and in the end all is well, and every write that was
-// acknowledged is there. FERRYMAN_SEEDS=n tries n seeds, FERRYMAN_SEED=s only
-// that one.
+// Injects temporary faults: lost messages, one-way and two-way partitions, and agent crashes. Every
+// other seed adds automatic failover, a client that writes to every instance, and host and guard
+// crashes. The cluster must recover unaided and keep every acknowledged write. FERRYMAN_SEEDS=n
+// runs n seeds; FERRYMAN_SEED=s runs only seed s.
 func TestAfterFaultsTheClusterConverges(t *testing.T) {
 	testflag.Slow(t)
 	seeds := number(t, "FERRYMAN_SEEDS", 4)
@@ -560,7 +555,7 @@ func TestAfterFaultsTheClusterConverges(t *testing.T) {
 				mu.Lock()
 				struck.add(c.struck)
 				mu.Unlock()
-				made := 0 // how many steps come before depends on who joined before the document came
+				made := 0 // the number of earlier steps depends on the join order
 				for _, st := range r.State.Ledger {
 					if st.Op == model.OpInitialise && st.Outcome.Done() {
 						made++
@@ -574,7 +569,7 @@ func TestAfterFaultsTheClusterConverges(t *testing.T) {
 	}
 }
 
-// chaos strikes a lab with faults.
+// chaos injects faults into a lab.
 type chaos struct {
 	*lab
 	rng        *rand.Rand
@@ -584,7 +579,7 @@ type chaos struct {
 	struck     faults
 }
 
-// strike makes one fault, or a new document.
+// strike injects one fault or publishes a new desired state.
 func (c *chaos) strike() {
 	kinds := 5
 	if c.automatic {
@@ -617,7 +612,7 @@ func (c *chaos) strike() {
 		c.pass(c.rng.IntN(300))
 		a.guard.Revive()
 		c.struck.guards++
-	case 7: // the primary's, with which most is at stake
+	case 7: // the primary's host, where most is at stake
 		if r, _, ok := c.report(); ok && r.State.Primary.Epoch > 0 {
 			a = c.primary(r)
 		}
@@ -625,7 +620,7 @@ func (c *chaos) strike() {
 		c.pass(c.rng.IntN(500))
 		a.boots()
 		c.struck.hosts++
-	default: // an instance hears only one or two others, so that some hold what others do not
+	default: // limit replication links, so that some instances get ahead of others
 		for _, name := range five {
 			if o := c.hosts[name]; o != a && c.rng.IntN(3) > 0 {
 				c.db.Cut(a.cfg.Database.Address, o.cfg.Database.Address, true)
@@ -635,7 +630,7 @@ func (c *chaos) strike() {
 	}
 }
 
-// publish sets the next document.
+// publish sets the next desired state.
 func (c *chaos) publish() {
 	more := fmt.Sprintf("  restartGeneration: %d", c.generation)
 	if c.automatic {
@@ -645,8 +640,8 @@ func (c *chaos) publish() {
 	c.generation++
 }
 
-// pass lets time go by, about 30 ms a turn, in which a client writes to every
-// instance that takes it.
+// pass advances time by about 30 ms per iteration, while a client writes to every writable
+// instance.
 func (c *chaos) pass(turns int) {
 	for range turns {
 		c.holds()
@@ -660,7 +655,7 @@ func (c *chaos) pass(turns int) {
 	}
 }
 
-// heal ends what cuts began.
+// heal removes all partitions.
 func (c *chaos) heal() {
 	for _, h := range c.hosts {
 		c.links.Rejoin(h.cfg.Node.Address)
@@ -677,7 +672,7 @@ func (c *chaos) whole() func(model.Report) bool {
 	return settled(5)
 }
 
-// faults are how often each struck, and what they came to.
+// faults counts the injected faults and their effects.
 type faults struct {
 	lost, held, cuts, agents, hosts, guards, replication, failovers, writes int
 }
@@ -694,7 +689,7 @@ func (f *faults) add(o faults) {
 	f.writes += o.writes
 }
 
-// missed are those that never struck; some strike only where failover is automatic.
+// missed returns the faults that were never injected. Some occur only with automatic failover.
 func (f *faults) missed(automatic bool) (names []string) {
 	counts := map[string]int{"messages lost": f.lost, "messages held by cuts": f.held, "agents that died": f.agents}
 	if automatic {

@@ -99,8 +99,8 @@ func wait(t testing.TB, what string, f func(context.Context) error) {
 	}
 }
 
-// startThree starts three agents on loopback: one founds the cluster, the others
-// come with a join token each; certificates, disks, sockets and gRPC are real.
+// startThree starts three agents on loopback. One bootstraps the cluster and the others join with
+// tokens. Certificates, disks, sockets and gRPC are real.
 func startThree(t testing.TB) (agents []*wired, socket *rpc.ControlClient, formed model.Report) {
 	t.Helper()
 	db := fakedb.NewCluster()
@@ -155,11 +155,11 @@ func startThree(t testing.TB) (agents []*wired, socket *rpc.ControlClient, forme
 	return agents, socket, formed
 }
 
-func TestAgentsOnTheWire(t *testing.T) {
+func TestAgentsOverRealNetwork(t *testing.T) {
 	t.Parallel()
 	agents, _, formed := startThree(t)
 
-	// Any agent answers the person on its host, and forwards to the leader.
+	// Every agent serves the local operator and forwards to the leader.
 	last, err := rpc.DialControl(agents[2].cfg.ControlSocket)
 	if err != nil {
 		t.Fatal(err)
@@ -193,7 +193,7 @@ func TestAgentsOnTheWire(t *testing.T) {
 		return nil
 	})
 
-	// The founder stops; the others go on without it.
+	// The bootstrap node stops; the others continue without it.
 	agents[0].stop(t)
 	wait(t, "another leader", func(ctx context.Context) error {
 		r, err := last.Report(ctx)
@@ -207,9 +207,8 @@ func TestAgentsOnTheWire(t *testing.T) {
 	})
 }
 
-// The cluster hears of a new key while connections are open that were made with the one
-// before.
-func TestNewKeysAreToldOnTheWire(t *testing.T) {
+// The cluster learns a new key while connections made with the old key are still open.
+func TestKeyRotationWithOpenConnections(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
 	_, socket, before := startThree(t)
@@ -230,8 +229,7 @@ func TestNewKeysAreToldOnTheWire(t *testing.T) {
 	})
 }
 
-// BenchmarkIdle is what agents that have nothing to do cost: each iteration is a
-// second of three of them.
+// BenchmarkIdle measures the cost of three idle agents. Each iteration lasts one second.
 func BenchmarkIdle(b *testing.B) {
 	startThree(b)
 	var before, after syscall.Rusage

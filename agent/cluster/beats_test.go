@@ -19,11 +19,11 @@ import (
 	"ferryman/agent/cluster"
 )
 
-// follower answers appends as a peer does, and counts how they came.
+// follower answers AppendEntries calls and counts how they arrived.
 type follower struct {
 	pb.UnimplementedRaftTransportServer
 	calls, streams, beats atomic.Int32
-	ended                 chan struct{} // gets one for each stream that is over
+	ended                 chan struct{} // receives a value for each closed stream
 	// stream answers one message of a stream; nil serves it.
 	stream atomic.Pointer[func(context.Context) error]
 }
@@ -54,7 +54,7 @@ func (f *follower) AppendEntriesPipeline(s pb.RaftTransport_AppendEntriesPipelin
 	}
 }
 
-// leads returns a follower, and how a leader sends to it.
+// leads returns a follower and the leader's transport to it.
 func leads(t *testing.T, cfg cluster.Config) (f *follower, transport *cluster.GRPCTransport, send func(entries ...*raft.Log) error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -104,7 +104,7 @@ func TestHeartbeatsShareAStream(t *testing.T) {
 	if calls, streams, beats := f.calls.Load(), f.streams.Load(), f.beats.Load(); calls != 2 || streams != 1 || beats != 4 {
 		t.Errorf("%d calls, %d messages in %d streams; want the first heartbeat and the entry by call, and 4 in one stream", calls, beats, streams)
 	}
-	<-f.ended // once no heartbeat comes any more
+	<-f.ended // after the last heartbeat
 }
 
 func TestHeartbeatsWithoutStream(t *testing.T) {
@@ -127,8 +127,8 @@ func TestHeartbeatsWithoutStream(t *testing.T) {
 	}
 }
 
-// A peer that hangs fails a heartbeat when its time is over, and an agent that ends waits for none.
-func TestHeartbeatIsNotAnswered(t *testing.T) {
+// A heartbeat to a hung peer times out, and shutdown does not wait for it.
+func TestHeartbeatToHungPeerTimesOut(t *testing.T) {
 	t.Parallel()
 	hang := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 

@@ -15,7 +15,7 @@ import (
 	"ferryman/model"
 )
 
-func TestReplicates(t *testing.T) {
+func TestProposalsAreReplicated(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -51,7 +51,7 @@ func TestReplicates(t *testing.T) {
 	})
 }
 
-// A barrier is seen to be applied by every node, which raft's own is not.
+// Unlike Raft's own barrier, this one is visibly applied on every node.
 func TestBarrierReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -85,7 +85,7 @@ func TestProposalsAreBounded(t *testing.T) {
 	})
 }
 
-func TestCutOffLeaderIsReplaced(t *testing.T) {
+func TestPartitionedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -94,8 +94,8 @@ func TestCutOffLeaderIsReplaced(t *testing.T) {
 		g.propose(l, "before")
 		g.network.Isolate(old.address)
 
-		// What the cut-off leader is asked for is not carried out, and it
-		// says that it cannot know.
+		// A proposal to the partitioned leader is not applied, and its outcome is reported as
+		// unknown.
 		_, _, err := l.Propose(t.Context(), []byte("alone"))
 		if !errors.Is(err, cluster.ErrUnknownOutcome) || errors.Is(err, model.ErrNotLeader) {
 			t.Errorf("propose while cut off: %v, want %v", err, cluster.ErrUnknownOutcome)
@@ -143,8 +143,8 @@ func TestCutOffLeaderIsReplaced(t *testing.T) {
 	})
 }
 
-// What a leader decided must not slip in when it leads again later.
-func TestOldLeadershipIsOverAlsoWhenTheNodeLeadsAgain(t *testing.T) {
+// A proposal from an earlier term must not be applied when the node leads again.
+func TestOldLeadershipStaysInvalidAfterReelection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -163,7 +163,7 @@ func TestOldLeadershipIsOverAlsoWhenTheNodeLeadsAgain(t *testing.T) {
 }
 
 // A one-way cut: the leader hears its followers, they do not hear it.
-func TestOneWayCut(t *testing.T) {
+func TestOneWayPartition(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -236,8 +236,8 @@ func TestTransfer(t *testing.T) {
 			t.Fatalf("%s leads after refused transfers, want %s", c.id, m.id)
 		}
 
-		// The leadership's own context, as a function that leads has it: its
-		// end is the success.
+		// Use the leadership's context, as a leader function does: a successful transfer cancels
+		// it.
 		ctx := m.leads.Load().ctx
 		i := slices.IndexFunc(g.members, func(c *member) bool { return c != m && c.id != "n4" })
 		to := g.members[i]
@@ -379,9 +379,9 @@ func TestDemotedNodeDoesNotCampaign(t *testing.T) {
 	})
 }
 
-// A change is judged by the configuration that it changes: of two at once one
-// waits for the other and sees its result.
-func TestChangesAtOnce(t *testing.T) {
+// Concurrent membership changes are serialized, and each is validated against the result of the
+// previous one.
+func TestConcurrentMembershipChanges(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 1, 1)
@@ -419,8 +419,8 @@ func TestRestartAndSnapshot(t *testing.T) {
 			first, err := m.stores.Logs.FirstIndex()
 			return err == nil && first > 20
 		})
-		// The one that was away gets the snapshot; the leader starts from its
-		// own. Both then know the configuration, with its index.
+		// The offline node receives the snapshot, and the leader restarts from its own. Both then
+		// know the configuration and its index.
 		g.start(away)
 		index, err := l.Barrier(t.Context())
 		if err != nil {
@@ -441,7 +441,7 @@ func TestRestartAndSnapshot(t *testing.T) {
 		if err := l.Transfer(t.Context(), away.id); err != nil {
 			t.Fatal(err)
 		}
-		g.until(away.id+" leads", func() bool { // the other may hear a moment later that it leads no more
+		g.until(away.id+" leads", func() bool { // the old leader may learn it a moment later
 			c, leader := g.leader()
 			l = leader
 			return c == away
@@ -452,9 +452,8 @@ func TestRestartAndSnapshot(t *testing.T) {
 	})
 }
 
-// A node that lost its disk has applied all of nothing, and does not found a
-// cluster of its own.
-func TestWipedNodeJoinsWhatIsThere(t *testing.T) {
+// A node that lost its disk joins the existing cluster and does not bootstrap its own.
+func TestWipedNodeJoinsExistingCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -486,10 +485,10 @@ func TestWipedNodeJoinsWhatIsThere(t *testing.T) {
 	})
 }
 
-// Under a leader that always has something to append, a node that was away may
-// always hold an entry of which it was not told that it is committed. That it
-// holds what it had when it was opened is seen soon, and for good.
-func TestANodeThatIsBackUnderABusyLeader(t *testing.T) {
+// Under a busy leader, a restarted node may always have an entry that it does not know to be
+// committed. It must still promptly and permanently count as having applied the entries that it had
+// at startup.
+func TestRestartedNodeCatchesUpUnderBusyLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -547,7 +546,7 @@ func TestBootstrapTwice(t *testing.T) {
 	})
 }
 
-// An entry that the machine cannot carry out ends the node with a reason.
+// An entry that the state machine cannot apply stops the node with an error.
 func TestFatalEntryStopsTheNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -609,13 +608,13 @@ func TestLead(t *testing.T) {
 	})
 }
 
-// A function that is slow to notice is waited for, and not run again meanwhile.
+// A leader function that is slow to return is awaited, and not started again meanwhile.
 func TestLeadWaitsForASlowFunction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
 		m, _ := g.leader()
-		m.stop() // Lead with a function of our own instead
+		m.stop() // call Lead with a custom function instead
 		<-m.ended
 		ctx, cancel := context.WithCancel(t.Context())
 		var running, runs atomic.Int32
@@ -646,7 +645,7 @@ func TestLeadWaitsForASlowFunction(t *testing.T) {
 	})
 }
 
-func TestChangesWakes(t *testing.T) {
+func TestChangesChannelSignalsUpdates(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, 3)
@@ -657,11 +656,11 @@ func TestChangesWakes(t *testing.T) {
 		default:
 		}
 		g.network.Isolate(g.others(m)[0].address)
-		<-m.node.Changes() // or the test deadlocks, and says so
+		<-m.node.Changes() // otherwise synctest reports a deadlock
 	})
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
 	good := cluster.NewConfig()
 	good.ID, good.Address = "n1", "n1:1"

@@ -43,7 +43,7 @@ func onDisk(t *testing.T, dir string) cluster.Stores {
 	return s
 }
 
-func TestStoreKeeps(t *testing.T) {
+func TestStorePersistsEntriesAndTerm(t *testing.T) {
 	t.Parallel()
 	s := onDisk(t, used(t))
 	defer s.Close()
@@ -52,9 +52,9 @@ func TestStoreKeeps(t *testing.T) {
 	}
 }
 
-// On a full disk there is no block more: entries go where the store has room already, in a new one
-// and in one that is there since before it kept any.
-func TestStoreHasRoomOfItsOwn(t *testing.T) {
+// The store preallocates space so that it can append on a full disk. This includes stores created
+// before preallocation existed.
+func TestStorePreallocatesSpace(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := onDisk(t, dir)
@@ -92,7 +92,7 @@ func TestStoreHasRoomOfItsOwn(t *testing.T) {
 		s = onDisk(t, dir)
 	}
 	before := blocks()
-	store(2000) // more than there was room for
+	store(2000) // exceeds the preallocated space
 	if blocks() <= before {
 		t.Error("2 MB of entries took no room: the test sees nothing")
 	}
@@ -165,8 +165,8 @@ func TestDamagedStoreIsRefused(t *testing.T) {
 	}
 }
 
-// Whatever is overwritten, opening ends, and with an error that is ErrCorrupt
-// or none: bytes that are in use by nothing, or in an entry, are not seen here.
+// Whatever is overwritten, opening the store returns nil or ErrCorrupt. Damage to unused bytes or
+// inside an entry is not detected here.
 func TestDamageAnywhereEndsInAnError(t *testing.T) {
 	t.Parallel()
 	whole, err := os.ReadFile(filepath.Join(used(t), "raft", "raft.db"))
@@ -177,8 +177,8 @@ func TestDamageAnywhereEndsInAnError(t *testing.T) {
 	found := 0
 	for range 200 {
 		b := bytes.Clone(whole)
-		// The header of a page, which is where damage does most.
-		at := rng.IntN(64)*4096 + rng.IntN(32) // behind them is what the store keeps free
+		// Damage a page header, where it does most harm.
+		at := rng.IntN(64)*4096 + rng.IntN(32) // later pages are preallocated space
 		for i := range b[at : at+1+rng.IntN(64)] {
 			b[at+i] = byte(rng.Uint32())
 		}
@@ -211,8 +211,7 @@ func truncate(t *testing.T, path string, size int64) {
 	}
 }
 
-// A log with a hole, and no snapshot that covers it, is found by raft, which
-// panics.
+// Raft panics on a gap in the log that no snapshot covers.
 func TestLogWithAHoleIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := used(t)
@@ -229,7 +228,7 @@ func TestLogWithAHoleIsRefused(t *testing.T) {
 	}
 }
 
-// Snapshots without the file with votes and log are half a node.
+// Snapshots without the vote and log file are incomplete state.
 func TestMissingStoreBesideSnapshotsIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := used(t)
@@ -293,8 +292,8 @@ func TestReadOnlyDirectory(t *testing.T) {
 	}
 }
 
-// A crash while the store is made leaves a file that is made anew.
-func TestHalfMadeStoreIsMadeAnew(t *testing.T) {
+// A store left incomplete by a crash is recreated.
+func TestIncompleteStoreIsRecreated(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "raft"), 0o700); err != nil {

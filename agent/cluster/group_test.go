@@ -15,7 +15,7 @@ import (
 	"ferryman/agent/cluster"
 )
 
-// list is a machine that remembers what it was given.
+// list is a state machine that records its entries.
 type list struct {
 	mu    sync.Mutex
 	items []string
@@ -61,7 +61,7 @@ func (l *list) len() int {
 	return len(l.items)
 }
 
-// member is a node, its disk, and the function that it leads with.
+// member is a node with its disk and its leader function.
 type member struct {
 	id, address string
 	stores      cluster.Stores
@@ -73,7 +73,7 @@ type member struct {
 	ended       chan error
 }
 
-// led is one run of the function.
+// led is one run of the leader function.
 type led struct {
 	ctx    context.Context
 	leader cluster.Leader
@@ -86,7 +86,7 @@ type group struct {
 	members []*member
 }
 
-// newGroup starts count nodes and founds a cluster of the first voters of them.
+// newGroup starts count nodes and bootstraps a cluster in which the first voters nodes vote.
 func newGroup(t *testing.T, count, voters int) *group {
 	t.Helper()
 	return newPacedGroup(t, cluster.NewConfig(), count, voters)
@@ -173,7 +173,7 @@ func (g *group) until(what string, done func() bool) {
 	g.t.Fatalf("not within two minutes: %s", what)
 }
 
-// leader waits until one of the members, but none of not, runs its function.
+// leader waits until a member other than those in not runs its leader function.
 func (g *group) leader(not ...*member) (*member, cluster.Leader) {
 	g.t.Helper()
 	var m *member

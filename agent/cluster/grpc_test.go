@@ -169,8 +169,7 @@ func (w *watched) RecvMsg(m any) error {
 	return w.h.authorise(m)
 }
 
-// patient returns timings with which a busy machine does not cost the leader
-// its place.
+// patient returns timings long enough that a busy machine causes no election.
 func patient() cluster.Config {
 	cfg := cluster.NewConfig()
 	cfg.Lease, cfg.Heartbeat, cfg.Election = 2*time.Second, 2*time.Second, 2*time.Second
@@ -191,8 +190,8 @@ func eventually(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// The whole of it with real parts: TLS on loopback, and stores on disk.
-func TestOverGRPC(t *testing.T) {
+// Uses real components: TLS on loopback and stores on disk.
+func TestClusterOverGRPC(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
@@ -250,7 +249,7 @@ func TestOverGRPC(t *testing.T) {
 		}
 	}
 
-	// A restart from disk: nothing is lost, nothing is founded anew.
+	// A restart from disk loses nothing and does not bootstrap again.
 	again := hosts[1]
 	again.halt(t)
 	index, err := l.Barrier(ctx)
@@ -268,8 +267,8 @@ func TestOverGRPC(t *testing.T) {
 		t.Errorf("after a restart %d items, want 20", got)
 	}
 
-	// An empty disk in the place of the third, as a new node: the log is gone
-	// from the leader by then, so it gets a snapshot.
+	// Replace the third node with a new, empty one. The leader has compacted its log, so it sends a
+	// snapshot.
 	lost := hosts[2]
 	lost.halt(t)
 	if _, err := l.Remove(ctx, lost.id); err != nil {
@@ -312,9 +311,8 @@ func TestOverGRPC(t *testing.T) {
 	}
 }
 
-// A peer that takes connections and says nothing delays nobody: not a commit,
-// and not the end of the node.
-func TestSilentPeer(t *testing.T) {
+// A peer that accepts connections but never responds delays neither commits nor shutdown.
+func TestUnresponsivePeerDelaysNothing(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

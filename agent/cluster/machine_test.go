@@ -22,8 +22,7 @@ func (e *echo) Restore(data []byte) error {
 	return nil
 }
 
-// What a leader decided in one term and raft appended in a later one reaches no
-// machine.
+// An entry proposed in one term and appended in a later one is not applied.
 func TestEntryOfAnotherTermIsRefused(t *testing.T) {
 	t.Parallel()
 	e := &echo{}
@@ -54,7 +53,7 @@ func TestEntryOfAnotherTermIsRefused(t *testing.T) {
 	}
 }
 
-func TestEntryThatIsNoneStopsTheReplica(t *testing.T) {
+func TestMalformedEntryStopsTheReplica(t *testing.T) {
 	t.Parallel()
 	var halted error
 	r := &replica{machine: &echo{}, halt: func(err error) { halted = err }}
@@ -67,7 +66,7 @@ func TestEntryThatIsNoneStopsTheReplica(t *testing.T) {
 	}
 }
 
-func TestSnapshotCarriesWhatTheReplicaKnows(t *testing.T) {
+func TestSnapshotPreservesReplicaState(t *testing.T) {
 	t.Parallel()
 	r := &replica{machine: &echo{}, halt: func(err error) { t.Errorf("halt: %v", err) }}
 	r.StoreConfiguration(7, raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: "n1", Address: "n1:1"}}})

@@ -124,7 +124,7 @@ func TestLock(t *testing.T) {
 	if !errors.Is(err, cluster.ErrInUse) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", os.Getpid())) {
 		t.Errorf("got %v, want %v with the pid", err, cluster.ErrInUse)
 	}
-	// A process that was just forked has the file until it runs its program.
+	// A forked child shares the descriptor until it calls exec.
 	forked, err := syscall.Dup(int(held.(interface{ Fd() uintptr }).Fd()))
 	if err != nil {
 		t.Fatal(err)

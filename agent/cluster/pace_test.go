@@ -41,14 +41,13 @@ func TestPace(t *testing.T) {
 	}
 }
 
-// TestFollow has raft's timings follow a lease while it runs, and says what is
-// left for the next start.
-func TestFollow(t *testing.T) {
+// Raft's timings adapt to the lease at run time. Those that need a restart are reported.
+func TestRaftTimingsAdaptToLeaseAtRunTime(t *testing.T) {
 	t.Parallel()
 	d := cluster.NewConfig()
 	for _, tt := range []struct {
 		name   string
-		starts time.Duration // the lease that it was started for
+		starts time.Duration // the lease duration at startup
 		ttls   []time.Duration
 		slow   string
 	}{
@@ -85,8 +84,8 @@ func TestFollow(t *testing.T) {
 	}
 }
 
-// A lost leader is missed as soon as the lease wants, without a restart.
-func TestFollowHastensElections(t *testing.T) {
+// After the lease is shortened, a failed leader is detected sooner, without a restart.
+func TestShorterLeaseSpeedsUpElections(t *testing.T) {
 	t.Parallel()
 	const ttl = 6 * time.Second
 	synctest.Test(t, func(t *testing.T) {
@@ -97,7 +96,7 @@ func TestFollowHastensElections(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(10 * time.Second) // the timers that run end first
+		time.Sleep(10 * time.Second) // let running timers expire
 		g.network.Isolate(old.address)
 		began := time.Now()
 		g.leader(old)

@@ -13,8 +13,8 @@ import (
 	"ferryman/agent/cluster"
 )
 
-// Of three nodes one is left. It goes on alone with all that it has, also with what it
-// could not commit any more, and the group grows again from there.
+// One of three nodes survives. It continues alone with its whole log, including uncommitted
+// entries, and the cluster grows again.
 func TestRecover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestRecover(t *testing.T) {
 		if now, err := l.Configuration(); err != nil || len(now) != 1 || now[0].ID != left.id || l.Term() <= term {
 			t.Errorf("the group is %v in term %d (%v)", now, l.Term(), err)
 		}
-		// A host that is back joins as a new node.
+		// A returning host joins as a new node.
 		next := &member{id: "n4", address: "n4:7400", stores: cluster.InMemory()}
 		g.members = append(g.members, next)
 		g.start(next)
@@ -76,8 +76,8 @@ func TestRecover(t *testing.T) {
 	})
 }
 
-// What the machine does not understand is found before anything is changed.
-func TestReplayStopsAtWhatTheMachineDoesNotKnow(t *testing.T) {
+// An unknown entry is detected before anything is changed.
+func TestReplayStopsAtUnknownEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 1, 1)
@@ -90,8 +90,8 @@ func TestReplayStopsAtWhatTheMachineDoesNotKnow(t *testing.T) {
 	})
 }
 
-// The copy is whole and opens, and nobody else can read it.
-func TestSetAside(t *testing.T) {
+// The preserved copy is complete, can be opened, and is readable only by its owner.
+func TestSetAsidePreservesRaftData(t *testing.T) {
 	t.Parallel()
 	dir := used(t)
 	if !cluster.HasStores(dir) || cluster.HasStores(t.TempDir()) {

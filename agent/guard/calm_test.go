@@ -30,7 +30,8 @@ type primary struct {
 
 func newPrimary(t *testing.T) *primary { t.Helper(); return newPrimaryThat(t, "") }
 
-// newPrimaryThat has a demodb that does this when it is fenced: "stop", or go on.
+// newPrimaryThat returns a primary whose demodb stops when fenced if given "stop", and otherwise
+// keeps running.
 func newPrimaryThat(t *testing.T, fence string) *primary {
 	t.Helper()
 	r := newRig(t)
@@ -46,7 +47,7 @@ func newPrimaryThat(t *testing.T, fence string) *primary {
 	return p
 }
 
-// comesUp starts the database, which accepts no writes then.
+// comesUp starts the database read-only.
 func (p *primary) comesUp() {
 	p.Helper()
 	c, err := p.engine.Command(p.ctx, "")
@@ -70,7 +71,7 @@ func (p *primary) pid() int {
 	return st.PID
 }
 
-// writes until it is refused, and returns when the last write was acknowledged.
+// writes writes until a write is refused, and returns the time of the last acknowledged one.
 func (p *primary) writes() (n int, last time.Duration) {
 	p.Helper()
 	for ; ; n++ {
@@ -84,7 +85,7 @@ func (p *primary) writes() (n int, last time.Duration) {
 	}
 }
 
-// stays wants the same process, fenced at the epoch, with all that it acknowledged.
+// stays checks that the same process runs, is fenced at the epoch, and has all acknowledged writes.
 func (p *primary) stays(pid int, epoch uint64, writes int) {
 	p.Helper()
 	var st guard.Status
@@ -101,9 +102,8 @@ func (p *primary) stays(pid int, epoch uint64, writes int) {
 	}
 }
 
-// TestFencesInPlace: a primary whose lease is not renewed stops taking writes in time, and loses
-// nothing else.
-func TestFencesInPlace(t *testing.T) {
+// A primary whose lease is not renewed becomes read-only in time and keeps running.
+func TestExpiredLeaseFencesDatabaseInPlace(t *testing.T) {
 	p := newPrimary(t)
 	p.start()
 	pid, deadline := p.pid(), soon()
@@ -119,7 +119,7 @@ func TestFencesInPlace(t *testing.T) {
 		t.Error("the guard's file does not say that epoch 1 is fenced, and no other")
 	}
 
-	// Nobody gives it writes before a lease is held again.
+	// The database cannot be made writable without a new lease.
 	if err := p.Give(p.ctx, 1); !errors.Is(err, dbhooks.ErrFenced) {
 		t.Errorf("give writes without a lease: got %v, want ErrFenced", err)
 	}
@@ -132,8 +132,8 @@ func TestFencesInPlace(t *testing.T) {
 	must(t, p.client.Put(p.ctx, "after", "1"))
 }
 
-// TestKillsWhatIsNotProven: at the deadline, as if nothing else had been tried.
-func TestKillsWhatIsNotProven(t *testing.T) {
+// If the fence cannot be confirmed, the database is killed at the deadline.
+func TestDatabaseIsKilledIfFenceIsUnconfirmed(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		spoil func(p *primary)
@@ -170,7 +170,7 @@ func TestKillsWhatIsNotProven(t *testing.T) {
 	})
 }
 
-// armAsBefore arms as an agent does that only knows of guards that kill.
+// armAsBefore arms the guard as an older agent does, which does not know in-place fencing.
 func (r *rig) armAsBefore(epoch uint64, deadline time.Duration) {
 	r.Helper()
 	conn, err := net.Dial("unix", filepath.Join(r.spec.Dir, "guard.sock"))
@@ -188,8 +188,8 @@ func (r *rig) armAsBefore(epoch uint64, deadline time.Duration) {
 	}
 }
 
-// TestFencesInPlaceAfterTheActiveOne: whoever comes after it goes on with the same deadline.
-func TestFencesInPlaceAfterTheActiveOne(t *testing.T) {
+// The guard that replaces the active one keeps the same deadline.
+func TestReplacementGuardFencesInPlace(t *testing.T) {
 	for _, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			p := newPrimary(t)
@@ -204,9 +204,9 @@ func TestFencesInPlaceAfterTheActiveOne(t *testing.T) {
 	}
 }
 
-// TestStartedSince: all of a container was killed, and is started again on a host that stayed up.
-// What runs now came up without writes.
-func TestStartedSince(t *testing.T) {
+// A container is killed and restarted without a host reboot. Its new database process started
+// read-only.
+func TestDatabaseStartedAfterContainerRestart(t *testing.T) {
 	p := newPrimary(t)
 	p.start()
 	deadline := soon()

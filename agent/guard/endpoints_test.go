@@ -16,7 +16,7 @@ import (
 	"ferryman/demo/port"
 )
 
-// named is who clients are told that the primary is; empty: nobody knows.
+// named returns the primary that clients are directed to, or "" if it is unknown.
 func (r *rig) named() string {
 	conn, err := net.Dial("tcp", r.spec.Sentinel)
 	if err != nil {
@@ -38,8 +38,8 @@ func (r *rig) named() string {
 	return answer[2] + ":" + answer[4]
 }
 
-// What clients hear of the primary outlives the agent, and the guard's own processes.
-func TestClientsAreAnswered(t *testing.T) {
+// Clients can still discover the primary after the agent or a guard process exits.
+func TestPrimaryDiscoverySurvivesRestarts(t *testing.T) {
 	r := newRig(t)
 	r.spec.Sentinel = port.Free()
 	r.spec.Engine, r.spec.Database.Dir = "file", r.dir

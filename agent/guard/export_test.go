@@ -1,4 +1,4 @@
 package guard
 
-// Digest tells one Spec from another, as Status.Spec does.
+// Digest identifies a Spec, as Status.Spec does.
 func (s Spec) Digest() string { return s.digest() }

@@ -26,7 +26,7 @@ import (
 // far is a deadline that no test waits for.
 func far() time.Duration { return guard.Boottime() + time.Hour }
 
-// soon leaves a loaded machine the time to do first what a test means to do before it.
+// soon is a near deadline that still leaves a loaded machine time for the test's preparations.
 func soon() time.Duration { return guard.Boottime() + 1500*time.Millisecond }
 
 // rig is a database under a supervisor, and its guard. The database is a shell that does nothing.
@@ -40,7 +40,7 @@ type rig struct {
 	*guard.Client
 }
 
-// newRig has no guard yet.
+// newRig returns a rig whose guard is not started yet.
 func newRig(t *testing.T) *rig {
 	t.Helper()
 	t.Parallel()
@@ -93,7 +93,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// until looks again and again until ok.
+// until polls until ok returns true.
 func (r *rig) until(what string, ok func() bool) {
 	r.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -112,7 +112,7 @@ func (r *rig) startDB() {
 	must(r.T, r.sup.Start(r.ctx, systemd.Unit{Name: "db", Exec: []string{"/bin/sh", "-c", "sleep 1000 & wait"}, Env: []string{"PATH=" + os.Getenv("PATH")}}))
 }
 
-// alive asks the kernel: the supervisor is told of an end a moment later.
+// alive asks the kernel, because the supervisor learns of an exit slightly later.
 func (r *rig) alive() bool {
 	r.Helper()
 	st, err := r.sup.Status(r.ctx, "db")
@@ -156,7 +156,7 @@ func (r *rig) paired() (active, standby int) {
 	return active, standby
 }
 
-// guards are the living guards of this rig.
+// guards returns the running guard processes of this rig.
 func (r *rig) guards() []int {
 	r.Helper()
 	dirs, err := os.ReadDir("/proc")
@@ -168,7 +168,7 @@ func (r *rig) guards() []int {
 			continue
 		}
 		line, _ := os.ReadFile("/proc/" + d.Name() + "/cmdline")
-		for len(line) == 0 { // it is dead, or is only just becoming its program
+		for len(line) == 0 { // the process is dead or still in exec
 			if program, _ := os.Readlink("/proc/" + d.Name() + "/exe"); program != r.program {
 				break
 			}
@@ -202,7 +202,7 @@ func (r *rig) signal(pid int, sig syscall.Signal) {
 	must(r.T, syscall.Kill(pid, sig))
 }
 
-// dies waits for the database's end and wants it at the deadline.
+// dies waits for the database to exit and checks that it did so at the deadline.
 func (r *rig) dies(deadline time.Duration) {
 	r.Helper()
 	var seen time.Duration
@@ -211,13 +211,13 @@ func (r *rig) dies(deadline time.Duration) {
 		seen = guard.Boottime()
 		return dead
 	})
-	// Generous, for a machine that has other things to do.
+	// The tolerance allows for a loaded machine.
 	if over := seen - deadline; over < 0 || over > 5*time.Second {
 		r.Errorf("the database was seen dead %v after its deadline, want 0 to 5s", over)
 	}
 }
 
-// fenced waits until the guard says that it fenced the epoch, and wants the marker to say so too.
+// fenced waits until the guard reports the epoch as fenced, and checks that the marker agrees.
 func (r *rig) fenced(epoch uint64) guard.Status {
 	r.Helper()
 	var st guard.Status
@@ -243,7 +243,7 @@ func (r *rig) passes(deadline time.Duration) {
 	r.until("the time", func() bool { return guard.Boottime() > deadline })
 }
 
-func TestDeadline(t *testing.T) {
+func TestDatabaseIsKilledAtDeadline(t *testing.T) {
 	r := guarded(t)
 	deadline := soon()
 	r.arm(1, deadline)
@@ -252,7 +252,7 @@ func TestDeadline(t *testing.T) {
 	if _, err := r.Arm(r.ctx, 1, far()); !errors.Is(err, dbhooks.ErrFenced) {
 		t.Errorf("arm after the fence: got %v, want ErrFenced", err)
 	}
-	// The database may come back at the same epoch if that is said.
+	// After an explicit Disarm the database may restart at the same epoch.
 	_, err := r.Disarm(r.ctx, 1)
 	must(t, err)
 	r.arm(1, far())
@@ -262,13 +262,13 @@ func TestDeadline(t *testing.T) {
 	}
 }
 
-func TestDeadlineMoves(t *testing.T) {
+func TestDeadlineCanOnlyBeExtended(t *testing.T) {
 	r := guarded(t)
 	first := soon()
 	r.arm(1, first)
 	last := far()
 	r.arm(1, last)
-	r.arm(1, first+10*time.Second) // never back
+	r.arm(1, first+10*time.Second) // the deadline never moves earlier
 	r.passes(first + 200*time.Millisecond)
 	if st := r.check(); !r.alive() || st.Deadline != last {
 		t.Fatalf("after the first deadline: alive %v, %+v; want it alive until %v", r.alive(), st, last)
@@ -293,7 +293,7 @@ func TestDisarm(t *testing.T) {
 	}
 }
 
-func TestOldEpochs(t *testing.T) {
+func TestOldEpochsAreRefused(t *testing.T) {
 	r := guarded(t)
 	r.arm(5, far())
 	for what, call := range map[string]func(context.Context, uint64) (guard.Status, error){
@@ -315,7 +315,7 @@ func TestOldEpochs(t *testing.T) {
 	}
 }
 
-// TestFenceWithoutMarker: as long as the marker cannot be written, whatever is started is killed.
+// While the marker cannot be written, every database process that starts is killed.
 func TestFenceWithoutMarker(t *testing.T) {
 	r := newRig(t)
 	must(t, os.WriteFile(r.spec.Marker, nil, 0o600)) // where the directory would be
@@ -337,11 +337,11 @@ func TestFenceWithoutMarker(t *testing.T) {
 	r.fenced(1)
 }
 
-// TestAgentEnds: the guard outlives whoever started it, with everything that came of it.
-func TestAgentEnds(t *testing.T) {
+// The guard survives the agent that started it and the agent's other descendants.
+func TestGuardSurvivesAgentExit(t *testing.T) {
 	r := newRig(t)
 	r.start()
-	must(t, r.Quit(r.ctx)) // the spec is there now, and no guard
+	must(t, r.Quit(r.ctx)) // leaves the spec without a guard
 	r.until("the guard's end", func() bool { return len(r.guards()) == 0 })
 	agent := exec.Command(r.program, "agent", filepath.Join(r.spec.Dir, "spec.json"))
 	agent.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -362,9 +362,8 @@ func TestAgentEnds(t *testing.T) {
 	r.fenced(2)
 }
 
-// TestActiveEnds: whatever ends or stops the active guard, and however close to the deadline, the
-// database dies at it.
-func TestActiveEnds(t *testing.T) {
+// The database is killed at the deadline however and whenever the active guard dies or is stopped.
+func TestDeadlineHoldsWhenActiveGuardDies(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		sig  syscall.Signal
@@ -392,8 +391,8 @@ func TestActiveEnds(t *testing.T) {
 	}
 }
 
-// TestStandbyKillsToo: also where it has not found out yet that the active guard hangs.
-func TestStandbyKillsToo(t *testing.T) {
+// The standby kills the database even before it has noticed that the active guard hangs.
+func TestStandbyKillsDatabaseIfActiveGuardHangs(t *testing.T) {
 	r := newRig(t)
 	r.start("--hang", "4s")
 	active := r.check().PID
@@ -408,7 +407,7 @@ func TestStandbyKillsToo(t *testing.T) {
 	}
 }
 
-func TestStandbyEnds(t *testing.T) {
+func TestDeadStandbyIsReplaced(t *testing.T) {
 	for _, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			r := guarded(t)
@@ -423,8 +422,8 @@ func TestStandbyEnds(t *testing.T) {
 	}
 }
 
-// TestBothEnd: who finds the guard gone starts it, and it fences what is overdue.
-func TestBothEnd(t *testing.T) {
+// After both guards die, the restarted guard fences a database whose deadline has passed.
+func TestRestartedGuardFencesOverdueDatabase(t *testing.T) {
 	r := guarded(t)
 	deadline := soon()
 	r.arm(3, deadline)
@@ -446,8 +445,8 @@ func TestStateOfAnotherBoot(t *testing.T) {
 	}
 }
 
-// TestReplace: the deadline comes while the new program takes its time to start.
-func TestReplace(t *testing.T) {
+// The deadline passes while the replacement guard is still starting.
+func TestDeadlineHoldsDuringGuardReplacement(t *testing.T) {
 	r := guarded(t)
 	active, standby := r.paired()
 	deadline := soon()
@@ -463,8 +462,8 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestReplaceHandsOver: a deadline that is still ahead goes on.
-func TestReplaceHandsOver(t *testing.T) {
+// The replacement guard inherits a pending deadline.
+func TestReplacementGuardInheritsDeadline(t *testing.T) {
 	r := guarded(t)
 	r.paired()
 	deadline := guard.Boottime() + 3*time.Second
@@ -477,7 +476,7 @@ func TestReplaceHandsOver(t *testing.T) {
 	r.fenced(4)
 }
 
-func TestReplaceByWhatDoesNotRun(t *testing.T) {
+func TestReplaceWithBrokenBinary(t *testing.T) {
 	r := guarded(t)
 	active, _ := r.paired()
 	r.arm(1, far())
@@ -502,8 +501,8 @@ func TestQuit(t *testing.T) {
 	}
 }
 
-// TestAnotherSpec: a guard that was started for something else is not taken for one for this.
-func TestAnotherSpec(t *testing.T) {
+// A guard that was started with another spec is not mistaken for the current one.
+func TestGuardWithDifferentSpecIsNotReused(t *testing.T) {
 	r := guarded(t)
 	before := r.check()
 	r.start()
@@ -521,8 +520,8 @@ func TestAnotherSpec(t *testing.T) {
 	}
 }
 
-// TestAlone: under a service manager there is no standby, and it says when it is ready.
-func TestAlone(t *testing.T) {
+// Under a service manager the guard has no standby and reports readiness.
+func TestGuardUnderSystemdHasNoStandby(t *testing.T) {
 	r := newRig(t)
 	if _, err := guard.Start(r.ctx, r.spec, ""); err == nil {
 		t.Error("start without a guard and without a program: got nil, want an error")
@@ -555,8 +554,7 @@ func TestAlone(t *testing.T) {
 	}
 }
 
-// TestWatchdog: the service manager hears that the guard lives for as long as the loop that fences
-// goes round, armed or not, and not when that hangs.
+// The guard pings the systemd watchdog, armed or not, only while its fencing loop makes progress.
 func TestWatchdog(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
@@ -631,8 +629,8 @@ func TestWatchdog(t *testing.T) {
 	must(t, <-ended)
 }
 
-// TestHealthOverRestarts: whoever is the active guard answers the load balancer.
-func TestHealthOverRestarts(t *testing.T) {
+// Whichever guard is active answers the load balancer.
+func TestHealthEndpointSurvivesGuardRestarts(t *testing.T) {
 	r := newRig(t)
 	r.spec.Listen = port.Free()
 	r.spec.Engine, r.spec.Database.Dir = "file", filepath.Join(r.dir, "data")
@@ -658,7 +656,7 @@ func TestHealthOverRestarts(t *testing.T) {
 	active, _ := r.paired()
 	r.signal(active, syscall.SIGKILL)
 	answers(200)
-	answers(503) // the file says writable to the last
+	answers(503) // although the file still says writable
 	r.dies(deadline)
 	r.fenced(1)
 	_, err := r.Release(r.ctx)

@@ -18,7 +18,7 @@ import (
 	"ferryman/model"
 )
 
-// looked is an engine that only looks.
+// looked is an engine that supports only status queries.
 type looked struct {
 	dbhooks.Engine
 	status func(context.Context) (model.Instance, error)
@@ -44,7 +44,7 @@ func TestHealth(t *testing.T) {
 		in                 model.Instance
 		lease              lease
 		want               int
-		reason             string // part of it
+		reason             string // a substring
 	}{
 		{"primary with its lease", "GET", "/primary", primary, held, 200, ""},
 		{"primary under its other name", "GET", "/read-write", primary, held, 200, ""},
@@ -111,8 +111,8 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// TestHealthLooksOnce: however many ask, and however often.
-func TestHealthLooksOnce(t *testing.T) {
+// Concurrent and repeated requests share one status query.
+func TestHealthChecksShareOneQuery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var looks atomic.Int32
@@ -145,8 +145,7 @@ func TestHealthLooksOnce(t *testing.T) {
 	})
 }
 
-// TestHealthOfAHungDatabase: everybody has an answer within a second, also when the first who asked
-// has hung up.
+// Every request is answered within a second, even if the first client has disconnected.
 func TestHealthOfAHungDatabase(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -170,7 +169,7 @@ func TestHealthOfAHungDatabase(t *testing.T) {
 	})
 }
 
-// TestHealthWithoutAnEngine: it is made when it can be.
+// The engine is created as soon as that becomes possible.
 func TestHealthWithoutAnEngine(t *testing.T) {
 	t.Parallel()
 	failed := errors.New("no such program")

@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-// tells has the guard tell a program, which notes what it hears and then does what body says.
+// tells configures a hook that records its events and then runs body.
 func (r *rig) tells(body string) (heard func() string) {
 	r.Helper()
 	program, file := filepath.Join(r.dir, "program"), filepath.Join(r.dir, "heard")
@@ -31,8 +31,8 @@ func (r *rig) tells(body string) (heard func() string) {
 
 const lostRole = "eth0 on_role_change replica orders"
 
-// No agent is there, and none of the user's programs keeps the database from being killed.
-func TestProgramsHearOfALostRole(t *testing.T) {
+// Hooks run without an agent, and a hung hook does not delay killing the database.
+func TestHooksRunWhenGuardKillsPrimary(t *testing.T) {
 	r := newRig(t)
 	heard := r.tells(`while [ -e "$0" ]; do sleep 1; done`) // hangs until the test has ended
 	r.start()
@@ -45,8 +45,8 @@ func TestProgramsHearOfALostRole(t *testing.T) {
 	}
 }
 
-// The same where the database is fenced in place, and again after it had its lease back.
-func TestProgramsHearOfAFenceInPlace(t *testing.T) {
+// Hooks also run after an in-place fence, and again if a renewed lease expires.
+func TestHooksRunAfterInPlaceFence(t *testing.T) {
 	p := newPrimary(t)
 	heard := p.tells("")
 	p.start()

@@ -20,8 +20,7 @@ import (
 	"ferryman/model"
 )
 
-// TestMain plays the ferryman binary where it is called as a guard or as a database, and an agent
-// that only arms a guard.
+// TestMain lets the test binary act as a guard, a database, or an agent that only arms a guard.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -83,7 +82,7 @@ func runGuard(args []string) error {
 	})
 }
 
-// fileEngine says what is in a file, and can do nothing.
+// fileEngine reads its status from a file and supports no operations.
 type fileEngine struct {
 	dbhooks.Engine
 	dir string
@@ -99,7 +98,7 @@ func (e fileEngine) Status(context.Context) (in model.Instance, err error) {
 	return in, err
 }
 
-// runAgent arms a guard for long, says so, and waits for its end.
+// runAgent arms a guard with a distant deadline, reports that, and waits to be killed.
 func runAgent(path string) error {
 	spec, err := guard.ReadSpec(path)
 	if err != nil {

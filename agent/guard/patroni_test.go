@@ -17,8 +17,8 @@ import (
 	"ferryman/model"
 )
 
-// codes are what the handlers of Patroni 4.1.4 answer in the same situations. Two answers differ on
-// purpose: to a size that is none (200 there), and to a path that there is not (503).
+// codes are the responses of Patroni 4.1.4 in the same situations. Two differ on purpose: Patroni
+// returns 200 for an invalid size and 503 for an unknown path.
 const codes = `
                                       primary lost replica sync quorum behind alone starting stopped
 /                                     200     503  503     503  503    503    503   503      503
@@ -67,7 +67,7 @@ var (
 		Detail: &model.Detail{System: "7268616322854375442", Release: 150018, Timeline: 5, Received: position, Replayed: position}}
 )
 
-// answering is the guard of a PostgreSQL that is as in says, whose agent told t.
+// answering returns the guard of a PostgreSQL server in state in, whose agent published t.
 func answering(ctx context.Context, in *model.Instance, l lease, t sentinel.Topology) *patroni {
 	h := healthOf(ctx, l, func(context.Context) (model.Instance, error) { return *in, nil })
 	h.topology = func() sentinel.Topology { return t }
@@ -117,8 +117,8 @@ func TestPatroniCodes(t *testing.T) {
 	}
 }
 
-// TestPatroniChangesNothing: who would have had something done is told by what it is done here.
-func TestPatroniChangesNothing(t *testing.T) {
+// Requests that would change something are refused, naming the equivalent Ferryman command.
+func TestPatroniAPIIsReadOnly(t *testing.T) {
 	t.Parallel()
 	p := answering(t.Context(), &primary, lease{held: true}, sentinel.Topology{})
 	for _, tt := range []struct {
@@ -136,9 +136,8 @@ func TestPatroniChangesNothing(t *testing.T) {
 	}
 }
 
-// TestPatroniSaysWhatIsNotKnown: without the agent there is no cluster to speak of, and this host
-// is spoken of all the same.
-func TestPatroniSaysWhatIsNotKnown(t *testing.T) {
+// Without the agent the cluster is unknown, but the local host is still described.
+func TestPatroniAPIWithoutAgent(t *testing.T) {
 	t.Parallel()
 	p := answering(t.Context(), &replica, lease{}, sentinel.Topology{})
 	for path, want := range map[string]string{
@@ -152,8 +151,7 @@ func TestPatroniSaysWhatIsNotKnown(t *testing.T) {
 	}
 }
 
-// TestPatroniKeepsReadersInAFailover: a replica that lost its primary is as near as it was, for a
-// while.
+// A replica that lost its primary keeps its last known lag for a while.
 func TestPatroniKeepsReadersInAFailover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -185,7 +183,7 @@ func fields(t *testing.T, w *httptest.ResponseRecorder) map[string]any {
 	return all
 }
 
-// expect compares what is there of want; keys lead into objects and lists.
+// expect compares the fields listed in want. Keys are paths into objects and lists.
 func expect(t *testing.T, got any, want map[string]any) {
 	t.Helper()
 	for path, value := range want {
@@ -204,7 +202,7 @@ func expect(t *testing.T, got any, want map[string]any) {
 	}
 }
 
-// TestPatroniFields: what monitoring reads has the names and forms that Patroni gives it.
+// Fields have the names and formats that monitoring expects from Patroni.
 func TestPatroniFields(t *testing.T) {
 	t.Parallel()
 	told := sentinel.Topology{Name: "orders", Sync: 1, Replicas: make([]sentinel.Instance, 2), Held: true}
@@ -225,7 +223,7 @@ func TestPatroniFields(t *testing.T) {
 	expect(t, fields(t, p.get("GET", "/patroni")), map[string]any{"state": "stopped", "role": "uninitialized", "xlog": nil})
 }
 
-// TestPatroniCluster: the leader's view, in Patroni's words.
+// The leader's view is served in Patroni's format.
 func TestPatroniCluster(t *testing.T) {
 	t.Parallel()
 	member := func(name string) model.Member {
@@ -251,7 +249,7 @@ func TestPatroniCluster(t *testing.T) {
 		t.Fatalf("got %d members, want n1, n2 and n3: %v", n, got)
 	}
 	expect(t, got, map[string]any{
-		"scope": "orders", "pause": true, // failover is manual unless somebody says otherwise
+		"scope": "orders", "pause": true, // failover is manual by default
 		"members.0.name": "n1", "members.0.role": "leader", "members.0.state": "running", "members.0.host": "n1", "members.0.port": 5432.0, "members.0.timeline": 5.0,
 		"members.0.api_url": "http://n1:8008/patroni", "members.0.lag": nil, "members.0.pending_restart": true,
 		"members.1.name": "n2", "members.1.role": "quorum_standby", "members.1.state": "streaming", "members.1.lag": 32.0, "members.1.lsn": "0/A00000",
@@ -263,7 +261,7 @@ func TestPatroniCluster(t *testing.T) {
 	}
 }
 
-// remembers is an engine that knows where its data come from.
+// remembers is an engine that reports its timeline history.
 type remembers struct{ dbhooks.Engine }
 
 func (remembers) Timelines(context.Context) ([]model.Branch, error) {

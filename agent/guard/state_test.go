@@ -13,8 +13,8 @@ import (
 
 func TestStateRules(t *testing.T) {
 	t.Parallel()
-	// Armed now until soon, or late, the database is fenced in place an eighth sooner, and a second
-	// at most.
+	// For a lease from now until soon or late, the in-place fence begins an eighth of the lease
+	// early, but at most a second.
 	const now, soon, nearly, late, lately = 10 * time.Second, 12 * time.Second, 11750 * time.Millisecond, 20 * time.Second, 19 * time.Second
 	armed := state{Epoch: 3, Armed: true, Deadline: soon, Fence: nearly, Enforced: true}
 	untold := state{Epoch: 3, Armed: true, Deadline: soon, Enforced: true}
@@ -111,7 +111,7 @@ func TestStateFile(t *testing.T) {
 	}
 }
 
-// A lease goes on where the disk is full: the state is written over the one that is there.
+// Leases can be renewed on a full disk, because the state file is overwritten in place.
 func TestStateFileOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	dir, write := t.TempDir(), atomicfile.Write

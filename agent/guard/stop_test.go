@@ -18,10 +18,10 @@ import (
 	"ferryman/systemd"
 )
 
-// unhurried has a whole second for the fence, on a machine that has other things to do.
+// unhurried allows a whole second for the fence, for loaded machines.
 func unhurried() time.Duration { return guard.Boottime() + 8*time.Second }
 
-// TestFenceThatStopsTheServer: it is a fence like any other, and no crash.
+// A fence that stops the server counts as a fence, not as a crash.
 func TestFenceThatStopsTheServer(t *testing.T) {
 	testflag.Slow(t)
 	for _, tt := range []struct {
@@ -65,7 +65,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 				t.Errorf("why it was killed: got %q, want that it was not", why)
 			}
 
-			// With another lease it goes on where it was.
+			// With a new lease the database resumes with its data.
 			_, err := p.Disarm(p.ctx, 1)
 			must(t, err)
 			p.arm(1, far())
@@ -74,15 +74,14 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 			p.comesUp()
 			p.do(model.OpPromote, 1)
 			must(t, p.Given(p.ctx))
-			client := demodb.Dial(p.spec.Database.Address) // the other's connection ended with the server
+			client := demodb.Dial(p.spec.Database.Address) // the old connection closed with the server
 			defer client.Close()
 			must(t, client.Put(p.ctx, "after", "1"))
 		})
 	}
 }
 
-// TestShutdownHasUntilTheDeadline: a replica that lacks something holds the shutdown up. The server
-// is not killed for that before its time, and is then.
+// A lagging replica delays the shutdown. The server is killed at the deadline, and not before.
 func TestShutdownHasUntilTheDeadline(t *testing.T) {
 	testflag.Slow(t)
 	for _, late := range []bool{false, true} {
@@ -125,8 +124,8 @@ func TestShutdownHasUntilTheDeadline(t *testing.T) {
 	}
 }
 
-// TestFenceOfACrashedServerThatTellsNothing: it accepts no writes all the same.
-func TestFenceOfACrashedServerThatTellsNothing(t *testing.T) {
+// A crashed server counts as fenced even if its position cannot be read from disk.
+func TestFenceOfCrashedServerWithUnreadableData(t *testing.T) {
 	testflag.Slow(t)
 	p := newPrimaryThat(t, "stop")
 	must(t, p.client.Put(p.ctx, "more", "1"))

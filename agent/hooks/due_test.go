@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-// TestDue takes a program from what it was told to what is true, and looks at what it hears.
+// TestDue checks which events lead a hook from the last delivered state to the current one.
 func TestDue(t *testing.T) {
 	t.Parallel()
 	const primary, replica = model.RolePrimary, model.RoleReplica
@@ -55,7 +55,7 @@ func TestDue(t *testing.T) {
 			if test.told != nil {
 				_, m := due(nil, *test.told, notice{}, false)
 				m.HandsOver, m.Carried = test.told.HandsOver, test.told.Carried
-				if test.told.Carried { // it was told of no end
+				if test.told.Carried { // the end of the update was not delivered
 					m.Up = true
 				}
 				told = &m

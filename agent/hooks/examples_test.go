@@ -19,8 +19,8 @@ func example(t *testing.T, name string) string {
 	return path
 }
 
-// network makes hosts whose ip keeps the addresses of each in a file, and notes in twice when one
-// is on two of them.
+// network simulates hosts whose ip command stores addresses in a file, and records in twice when
+// two hosts have the same address.
 func network(t *testing.T, names ...string) (dir string, hosts []*host) {
 	t.Helper()
 	dir = t.TempDir()
@@ -44,9 +44,8 @@ echo "$3" >>`+own+`/asked; echo "Sent 1 probes"`)
 	return dir, hosts
 }
 
-// TestAddress moves the primary to and fro. The address is on the host of the primary, and never on
-// two.
-func TestAddress(t *testing.T) {
+// Across switchovers the virtual IP is on the primary's host, and never on two hosts.
+func TestVirtualIPFollowsPrimary(t *testing.T) {
 	t.Parallel()
 	dir, hosts := network(t, "n1", "n2")
 	where := func() string {
@@ -100,7 +99,7 @@ func TestAddress(t *testing.T) {
 	}
 }
 
-func TestRemovedAddressReturns(t *testing.T) {
+func TestRemovedVirtualIPIsRestored(t *testing.T) {
 	t.Parallel()
 	handsOver := facts(model.RolePrimary, 0)
 	handsOver.HandsOver = true
@@ -134,8 +133,8 @@ func TestRemovedAddressReturns(t *testing.T) {
 	}
 }
 
-// TestAddressOfTheKernel has the example work with the real ip, on a network of its own.
-func TestAddressOfTheKernel(t *testing.T) {
+// Runs the example with the real ip command in a separate network namespace.
+func TestVirtualIPWithRealIPCommand(t *testing.T) {
 	t.Parallel()
 	if out, err := exec.Command("unshare", "-rn", "ip", "address", "replace", "192.0.2.10/24", "dev", "lo").CombinedOutput(); err != nil {
 		t.Skipf("this host allows no network namespace, or has no ip: %v: %s", err, out)
@@ -158,7 +157,7 @@ tell on_role_change replica`, example(t, "address"))
 	}
 }
 
-// TestPgBouncer looks at what the consoles are asked.
+// Checks the commands sent to the PgBouncer admin consoles.
 func TestPgBouncer(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -17,7 +17,7 @@ import (
 	"ferryman/model"
 )
 
-const long = time.Minute // nothing here takes that
+const long = time.Minute // never reached
 
 // script writes a program. No fork may happen meanwhile: its child would hold the file open for
 // writing, and the kernel refuses to run such a file.
@@ -60,13 +60,13 @@ func open(t *testing.T, dir string, env []string, hooks ...Hook) *host {
 	return h
 }
 
-// is shows the facts, and waits until they were told.
+// is publishes the facts and waits until the hooks have run.
 func (h *host) is(now Facts) {
 	h.See("db", now)
 	h.awaitHooks(h.t.Context(), h.slots["db"], long, false)
 }
 
-// heard is what was told since the last call, a line each.
+// heard returns the events delivered since the last call, one per line.
 func (h *host) heard() []string {
 	h.t.Helper()
 	path := filepath.Join(h.dir, "heard")
@@ -85,7 +85,7 @@ func (h *host) want(lines ...string) {
 	}
 }
 
-// every hears of everything, and notes it.
+// every returns a hook that records all events.
 func every(t *testing.T, dir, before string) Hook {
 	return Hook{On: Events, Run: script(t, filepath.Join(dir, "every"), before+"\necho \"$*\" >>"+dir+"/heard")}
 }
@@ -117,8 +117,8 @@ func TestArgumentsAndInput(t *testing.T) {
 	}
 }
 
-// A role that nobody was told of is told by the next agent, once.
-func TestAfterARestart(t *testing.T) {
+// The next agent delivers an undelivered role change exactly once.
+func TestPendingEventIsDeliveredAfterRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	hook := every(t, dir, "")
@@ -135,8 +135,8 @@ func TestAfterARestart(t *testing.T) {
 	h.want()
 }
 
-// A program that the agent's end cuts off is told again by the next agent.
-func TestCutOff(t *testing.T) {
+// A hook interrupted by the agent's exit is run again by the next agent.
+func TestInterruptedHookIsRerun(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	fifo := filepath.Join(dir, "fifo")
@@ -158,8 +158,8 @@ func TestCutOff(t *testing.T) {
 	h.want("on_role_change primary orders")
 }
 
-// What fails, hangs or floods is told to a person, and everything goes on.
-func TestProgramsThatFail(t *testing.T) {
+// A hook that fails, hangs or floods its output is reported and blocks nothing.
+func TestFailingHooksAreReported(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, body, say string }{
 		{"fails", "echo no such device >&2; exit 3", "no such device"},
@@ -187,8 +187,8 @@ func TestProgramsThatFail(t *testing.T) {
 	}
 }
 
-// A program that hears of a role which is lost meanwhile does not keep it from hearing of that.
-func TestLostWhileTold(t *testing.T) {
+// If the role is lost while its hook is still running, the loss is delivered without waiting.
+func TestRoleLostWhileHookRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	fifo := filepath.Join(dir, "fifo")
@@ -206,7 +206,7 @@ func TestLostWhileTold(t *testing.T) {
 	h.want("on_role_change replica orders")
 }
 
-func TestBeforeASwitchover(t *testing.T) {
+func TestBeforeSwitchoverHook(t *testing.T) {
 	t.Parallel()
 	open := func(t *testing.T, before string) *host {
 		t.Helper()
@@ -225,7 +225,7 @@ func TestBeforeASwitchover(t *testing.T) {
 		h.See("db", handsOver)
 		h.Warn("db", BeforeSwitchover)(t.Context(), long)
 		h.want("before_switchover primary orders", "on_role_change replica orders")
-		h.is(handsOver) // it accepts writes still
+		h.is(handsOver) // still writable
 		h.want()
 		h.is(facts(model.RoleReplica, 4))
 		h.want("after_switchover replica orders")

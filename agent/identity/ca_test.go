@@ -58,7 +58,7 @@ func TestSignedCertificateNamesTheNode(t *testing.T) {
 	}
 }
 
-func TestIssueRefuses(t *testing.T) {
+func TestIssueRejectsInvalidInput(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, "orders")
 	for name, c := range map[string]struct {
@@ -117,7 +117,7 @@ func TestParsePeerRefusesOtherURIs(t *testing.T) {
 			t.Errorf("%s: got %v, %v, want ErrNotANode", name, p, err)
 		}
 	}
-	// A URI of another kind beside ours does no harm.
+	// Additional URIs of other kinds are ignored.
 	c := &x509.Certificate{URIs: []*url.URL{{Scheme: "https", Host: "example.com"}, identity.Peer{Cluster: "orders", Name: "n1"}.URI()}}
 	if _, err := identity.ParsePeer(c); err != nil {
 		t.Error(err)

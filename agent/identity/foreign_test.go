@@ -92,9 +92,8 @@ func (c externalCA) nodeUntil(t *testing.T, name string, began, ends time.Time, 
 	return id
 }
 
-// Certificates of a company's own authority work, also while it passes from one to the
-// next and both are trusted.
-func TestAnAuthorityOfTheCompany(t *testing.T) {
+// Certificates from an external CA work, including during a CA rotation in which both are trusted.
+func TestExternalCA(t *testing.T) {
 	t.Parallel()
 	old, next, other := newExternalCA(t, "Example"), newExternalCA(t, "Example, the next"), newExternalCA(t, "Other")
 	n1 := old.node(t, "n1", old, next)
@@ -117,18 +116,18 @@ func TestAnAuthorityOfTheCompany(t *testing.T) {
 	}
 }
 
-// What a certificate needs of its authority may end before it does. Of several ways to a
-// root the one that lasts longest counts, also when all are over.
-func TestWhichAuthorityEndsFirst(t *testing.T) {
+// A CA certificate may expire before the leaf. Of several chains the longest-lived counts, even if
+// all have expired.
+func TestEarliestExpiryInCertificateChain(t *testing.T) {
 	t.Parallel()
-	now := time.Now().Truncate(time.Second) // one for all: a second may end in between
+	now := time.Now().Truncate(time.Second) // read once, since the second may change
 	at := func(hours int) time.Time { return now.Add(time.Duration(hours) * time.Hour) }
 	authority := func(name string, until int, by *x509.Certificate, key *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey) {
 		return certify(t, &x509.Certificate{Subject: pkix.Name{CommonName: name}, IsCA: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: at(-9), NotAfter: at(until)}, by, key)
 	}
 	for _, test := range []struct {
 		name                string
-		root, between, node int // when each ends, in hours
+		root, between, node int // expiry, in hours
 		want                int
 	}{
 		{"the root", 1, 5, 3, 1},
@@ -153,9 +152,9 @@ func TestWhichAuthorityEndsFirst(t *testing.T) {
 	}
 }
 
-// Who joined by a token has the company's authority, and a certificate of its own making:
-// it has to renew that itself.
-func TestWhoSignsForItselfRenewsItself(t *testing.T) {
+// A node that joined by token trusts the external CA but has a self-signed certificate, which it
+// must renew itself.
+func TestSelfSignedCertificateIsRenewedLocally(t *testing.T) {
 	t.Parallel()
 	c := newExternalCA(t, "Example")
 	dir := t.TempDir()

@@ -45,10 +45,10 @@ func newNode(t *testing.T, ca *identity.CA, name string, ttl time.Duration) *ide
 	return id
 }
 
-// expired is a lifetime that is over at once: certificates count in seconds.
+// expired is a lifetime that elapses immediately, since certificates have a resolution of seconds.
 const expired = time.Nanosecond
 
-// handshake lets two configurations meet and returns what each side says.
+// handshake runs a TLS handshake between two configurations and returns each side's error.
 func handshake(t *testing.T, server, client *tls.Config) (state tls.ConnectionState, serverErr, clientErr error) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -131,7 +131,7 @@ func TestMutualTLS(t *testing.T) {
 	}
 }
 
-// unverified is a client that would speak to anybody: an attacker's.
+// unverified returns an attacker's client configuration, which does not verify the server.
 func unverified(id *identity.Identity) *tls.Config {
 	c := id.ClientConfig(identity.AnyNode)
 	c.VerifyConnection = nil
@@ -148,7 +148,7 @@ func TestOldTLSIsRefused(t *testing.T) {
 	}
 }
 
-func TestWrongClusterSaysWhose(t *testing.T) {
+func TestWrongClusterErrorNamesTheCluster(t *testing.T) {
 	t.Parallel()
 	n1 := newNode(t, newCA(t, "orders"), "n1", time.Hour)
 	_, serverErr, _ := handshake(t, n1.ServerConfig(), unverified(newNode(t, newCA(t, "billing"), "n7", time.Hour)))
@@ -192,7 +192,7 @@ func TestReload(t *testing.T) {
 		t.Errorf("certificate ends in %v, want that of the new one", left)
 	}
 
-	// A bad file keeps the old one, and says so once.
+	// An invalid file leaves the old certificate in use and is reported once.
 	for _, c := range []struct {
 		name  string
 		spoil func()
@@ -245,7 +245,7 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-func TestOpenSaysWhatIsWrong(t *testing.T) {
+func TestOpenErrorsNameTheProblem(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, "orders")
 	for name, c := range map[string]struct {
@@ -302,7 +302,7 @@ func TestExpiredOpensWithAWarning(t *testing.T) {
 	}
 }
 
-func TestWriteNodeRefusesWhatDoesNotFit(t *testing.T) {
+func TestWriteNodeRejectsMismatchedFiles(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, "orders")
 	req, _, _ := identity.NewRequest("n1")
@@ -350,10 +350,9 @@ func (s *syncBuffer) Reset() {
 	s.b.Reset()
 }
 
-// A node that renewed its certificate by itself still shows what the authority once signed for its
-// key, however often it did: that is all that a newcomer with a certificate of that authority
-// knows.
-func TestANewcomerBelievesWhoWasSignedFor(t *testing.T) {
+// After any number of self-renewals a node still presents the CA-signed certificate for its key,
+// because a joining node trusts only the CA.
+func TestJoiningNodeTrustsSelfRenewedMember(t *testing.T) {
 	t.Parallel()
 	ca := newCA(t, "orders")
 	member, newcomer := newNode(t, ca, "n1", time.Hour), newNode(t, ca, "n2", time.Hour)

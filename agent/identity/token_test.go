@@ -30,7 +30,7 @@ func TestTokenRoundTrip(t *testing.T) {
 	if other.ID == token.ID || got.Matches(other.Hash()) || got.Matches("") {
 		t.Error("the token matches what is not its hash")
 	}
-	// Somebody else's secret under a known id does not pass.
+	// Another token's secret is rejected under a known ID.
 	parts, foreign := strings.Split(printed, "."), strings.Split(other.Encode(), ".")
 	parts[2] = foreign[2]
 	forged, err := identity.ParseToken(strings.Join(parts, "."))
@@ -57,7 +57,7 @@ func TestTokenKeepsItsSecret(t *testing.T) {
 	}
 }
 
-func TestParseTokenRefuses(t *testing.T) {
+func TestParseTokenRejectsMalformedTokens(t *testing.T) {
 	t.Parallel()
 	parts := strings.Split(identity.NewToken(newCA(t, "orders")).Encode(), ".")
 	with := func(i int, s string) string {

@@ -19,13 +19,13 @@ import (
 	"ferryman/model"
 )
 
-// door is a package manager that is at work until it is opened.
+// door is a package manager that blocks until the test releases it.
 type door struct {
-	entered chan string // the version that it is at
+	entered chan string // the version being installed
 	open    chan struct{}
 	mu      sync.Mutex
 	inside  int
-	most    int // how many were at work at once
+	most    int // peak concurrency
 }
 
 func (d *door) Stage(_ context.Context, p model.Package, _ int) error {
@@ -45,7 +45,7 @@ func (d *door) Switch(context.Context, model.Package) error {
 	return errors.New("was not asked for")
 }
 
-// results are those that root wrote down.
+// results returns the result files that root wrote.
 func (h *host) results() []string {
 	found, err := filepath.Glob(filepath.Join(h.root.State, "results", "*"))
 	if err != nil {
@@ -54,9 +54,8 @@ func (h *host) results() []string {
 	return found
 }
 
-// However many ask at once, and for what they may have: one after the other is carried out, few
-// wait, and all others end.
-func TestFewRequestsWait(t *testing.T) {
+// Concurrent valid requests run one at a time. Only a few may wait; the others exit.
+func TestRequestQueueIsBounded(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.write(h.root.List, "redis-server\n", 0o644)
@@ -108,8 +107,8 @@ func TestFewRequestsWait(t *testing.T) {
 	}
 }
 
-// Who asks for ever more fills no disk of root's, and is in nobody's way.
-func TestFewResultsStay(t *testing.T) {
+// A flood of requests neither fills root's disk nor blocks other requests.
+func TestResultFilesAreBounded(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.trust(1)
@@ -123,7 +122,7 @@ func TestFewResultsStay(t *testing.T) {
 	if got := len(h.results()); got != 32 {
 		t.Errorf("results after 100 requests: got %d, want 32", got)
 	}
-	// Also when the clock was set back, what is new stays.
+	// New results are kept even if the clock was set back.
 	for _, path := range h.results() {
 		later := time.Now().Add(time.Hour)
 		if err := os.Chtimes(path, later, later); err != nil {
@@ -137,16 +136,16 @@ func TestFewResultsStay(t *testing.T) {
 	if !slices.ContainsFunc(h.results(), func(path string) bool { return strings.Contains(path, good.String()) }) || len(h.results()) != 32 {
 		t.Errorf("results after one that went well, %s: got %v", good, h.results())
 	}
-	// A process that another test starts just then holds a lock until it has become its program, so
-	// that more than one place may have been taken.
+	// A child forked by another test holds the lock until exec, so more than one queue slot may
+	// have been used.
 	left, err := filepath.Glob(filepath.Join(h.root.State, "*"))
 	if err != nil || len(left) > 3+5 {
 		t.Errorf("in root's directory: got %v, %v; want its lock, at most 5 places, results and what it verified last", left, err)
 	}
 }
 
-// hostile changes what the agent asks for, again and again, until its standard input ends: $1 is
-// the request, $2 a good one, $3 a secret of root's.
+// hostile keeps swapping the agent's request until its standard input is closed. $1 is the request,
+// $2 a valid one, and $3 a file that only root may read.
 const hostile = `
 while [ ! -e end ]; do
 	cp "$2" next && mv -fT next "$1"
@@ -161,10 +160,9 @@ read -r _
 wait
 `
 
-// Whoever has the agent's user changes the request while root reads it. Root does what the keys
-// signed, or what is on its list, or nothing; it always comes to an end, and tells nothing that
-// only root may read.
-func TestTheAgentsUserChangesTheRequest(t *testing.T) {
+// An attacker with the agent's account changes the request while root reads it. The installer
+// installs only signed or allowlisted packages, always terminates, and leaks no root-only data.
+func TestRequestSwappedWhileBeingRead(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("acts as another user; the lab runs this as root")
@@ -210,7 +208,7 @@ func (h *host) attack(content string) {
 		}
 	}()
 
-	met := make(map[string]int) // how it went
+	met := make(map[string]int) // counts by outcome
 	for deadline := time.Now().Add(time.Minute); len(met) < 5 && time.Now().Before(deadline); {
 		err := h.root.Do(t.Context(), r.String())
 		raw, readErr := os.ReadFile(filepath.Join(h.root.State, "results", r.String()+".json"))

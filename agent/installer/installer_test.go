@@ -17,7 +17,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// manager notes what it is asked for.
+// manager is a package manager that records its calls.
 type manager struct {
 	asked []string
 	err   error
@@ -33,7 +33,7 @@ func (m *manager) Switch(_ context.Context, p model.Package) error {
 	return m.err
 }
 
-// host has both sides on one disk. What root owns there is this user's.
+// host has the agent and the installer on one disk. The test's user stands in for root.
 type host struct {
 	t    *testing.T
 	dir  string
@@ -68,7 +68,7 @@ func (h *host) configure(more string) {
 
 func key(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
-// trust has the host want documents that are signed by a key.
+// trust makes the host require signed desired states.
 func (h *host) trust(n byte) {
 	h.t.Helper()
 	pem, err := key(n).Public().PEM()
@@ -86,7 +86,7 @@ func redis(version string) model.Package {
 	return model.Package{Name: "redis-server", Version: version}
 }
 
-// document is one of orders, with releases by their keys.
+// document returns a desired state for the cluster "orders" with the given releases.
 func document(generation int, releases ...string) string {
 	return fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: 3\nreleases: {%s}\n", generation, strings.Join(releases, ", "))
 }
@@ -103,7 +103,7 @@ func signed(text string, keys ...byte) string {
 	return string(e.Marshal())
 }
 
-// ask is what an agent can do: it writes what it likes, and starts the unit.
+// ask writes an arbitrary request and starts the unit, as an agent can.
 func (h *host) ask(verb installer.Verb, key string, p model.Package, content string) error {
 	h.t.Helper()
 	r := installer.NewRequest(verb, key, p)
@@ -115,7 +115,7 @@ func (h *host) requestPath(r installer.Request) string {
 	return filepath.Join(h.root.Run, "install-"+r.String()+".json")
 }
 
-// notReady tells whether the newest result is one of the host, and not of the release.
+// notReady reports whether the newest result blames the host rather than the release.
 func (h *host) notReady() bool {
 	h.t.Helper()
 	paths, err := filepath.Glob(filepath.Join(h.root.State, "results", "*"))
@@ -129,14 +129,14 @@ func (h *host) notReady() bool {
 	return bytes.Contains(raw, []byte(`"notReady":true`))
 }
 
-func TestSignedDocumentsSayWhatIsInstalled(t *testing.T) {
+func TestOnlySignedPackagesAreInstalled(t *testing.T) {
 	t.Parallel()
 	u7, u10 := release("redis/7-u7", "redis-server", "5:7-u7"), release(redisKey, "redis-server", "5:7-u10")
 	type attempt struct {
 		key     string
 		p       model.Package
 		content string
-		want    string // empty when it is carried out
+		want    string // empty on success
 	}
 	good := attempt{redisKey, redis("5:7-u10"), signed(document(2, u7, u10), 1), ""}
 	for name, attempts := range map[string][]attempt{
@@ -174,8 +174,8 @@ func TestSignedDocumentsSayWhatIsInstalled(t *testing.T) {
 	}
 }
 
-// Whoever asks cannot say what is done in other words than those of the unit.
-func TestInstancesAreHeldToTheirForm(t *testing.T) {
+// The unit's instance name is validated, so that a caller cannot inject other actions.
+func TestUnitInstanceNameIsValidated(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	id := strings.Repeat("0", 64)
@@ -189,7 +189,7 @@ func TestInstancesAreHeldToTheirForm(t *testing.T) {
 	}
 }
 
-func TestRequestsArePlainFilesOfTheirOwn(t *testing.T) {
+func TestRequestMustBeRegularFileWithoutLinks(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.write(h.root.List, "redis-server\n", 0o644)
@@ -215,8 +215,8 @@ func TestRequestsArePlainFilesOfTheirOwn(t *testing.T) {
 	}
 }
 
-// Without keys nobody vouches for a document, and root's own list counts.
-func TestTheListSaysWhatIsInstalledWithoutKeys(t *testing.T) {
+// Without signing keys, root's allowlist decides what may be installed.
+func TestAllowlistAppliesWithoutSigningKeys(t *testing.T) {
 	t.Parallel()
 	text := document(1, release(redisKey, "redis-server", "1"))
 	for name, tt := range map[string]struct {
@@ -263,16 +263,16 @@ func TestTheListSaysWhatIsInstalledWithoutKeys(t *testing.T) {
 		if tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want) || len(h.apt.asked) > 0) {
 			t.Errorf("%s: got %v, and was asked %q; want it refused with %q", name, err, h.apt.asked, tt.want)
 		}
-		// What a person has not allowed yet, or not rightly, says nothing against the release: it
-		// does not go into quarantine.
+		// A missing or invalid allowlist entry is not the release's fault and must not quarantine
+		// it.
 		if tt.want != "" && !h.notReady() {
 			t.Errorf("%s: the refusal accuses the release: %v", name, err)
 		}
 	}
 }
 
-// The list may be anybody's only if that is root, or whoever this test runs as.
-func TestTheListIsRoots(t *testing.T) {
+// The allowlist must belong to root, or here to the test's user.
+func TestAllowlistMustBelongToRoot(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("gives a file to another user; the lab runs this as root")
@@ -287,8 +287,8 @@ func TestTheListIsRoots(t *testing.T) {
 	}
 }
 
-// What root says reaches the agent, and what it says of another time does not.
-func TestTheAgentHearsWhatBecameOfIt(t *testing.T) {
+// The agent receives the result of its own request, and ignores results of earlier ones.
+func TestAgentReceivesInstallResult(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	h.write(h.root.List, "redis-server\n", 0o644)

@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
 
-// file reads one of a case; nil where it has none.
+// file reads a file of a test case, or returns nil if it does not exist.
 func file(t testing.TB, dir, name string) *patroni.File {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("testdata", dir, name))
@@ -40,7 +40,7 @@ func convert(local patroni.File, live, env *patroni.File) ([]patroni.Written, []
 
 var cases = []string{"debian", "rhel", "raft", "odd"}
 
-func TestConfigurations(t *testing.T) {
+func TestConvertSampleConfigurations(t *testing.T) {
 	t.Parallel()
 	for _, name := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -75,7 +75,7 @@ func TestConfigurations(t *testing.T) {
 	}
 }
 
-// accepted fails unless Ferryman takes what was written.
+// accepted fails the test unless Ferryman accepts the generated files.
 func accepted(t *testing.T, written []patroni.Written) {
 	t.Helper()
 	for _, f := range written {
@@ -89,15 +89,15 @@ func accepted(t *testing.T, written []patroni.Written) {
 			if err := os.WriteFile(path, f.Text, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := config.Load(path, nil); err != nil && !strings.Contains(err.Error(), "taken by") { // one port for two things is the user's
+			if _, err := config.Load(path, nil); err != nil && !strings.Contains(err.Error(), "taken by") { // a port conflict comes from the input
 				t.Errorf("%v\n%s", err, f.Text)
 			}
 		}
 	}
 }
 
-// However a file was saved, it means the same.
-func TestFilesAsPeopleSaveThem(t *testing.T) {
+// The way in which an editor saved a file does not change its meaning.
+func TestFileEncodingDoesNotChangeResult(t *testing.T) {
 	t.Parallel()
 	local, live := file(t, "debian", "patroni.yml"), file(t, "debian", "dcs.yml")
 	want, _, err := convert(*local, live, nil)
@@ -124,7 +124,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoConfiguration(t *testing.T) {
+func TestInvalidConfigurationIsRejected(t *testing.T) {
 	t.Parallel()
 	node := "postgresql: {listen: 'a:1'}\n"
 	for _, tt := range []struct{ local, live, want string }{
@@ -145,7 +145,7 @@ func TestWhatIsNoConfiguration(t *testing.T) {
 	}
 }
 
-// Nothing that is read is a panic, and the document is accepted, the same on every node.
+// No input causes a panic, and the generated desired state is valid and the same on every node.
 func FuzzConvert(f *testing.F) {
 	for _, name := range cases {
 		live := file(f, name, "dcs.yml")

@@ -18,7 +18,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// Without quotes, a password may be another one to Patroni than it looks.
+// Patroni may read an unquoted password as a different value than it appears to be.
 func TestScalarsAsPatroniReadsThem(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
@@ -35,7 +35,7 @@ func TestScalarsAsPatroniReadsThem(t *testing.T) {
 	}
 }
 
-func TestRulesOfAdmission(t *testing.T) {
+func TestHBARules(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		line             string
@@ -57,8 +57,8 @@ func TestRulesOfAdmission(t *testing.T) {
 	}
 }
 
-// The page for people who come from Patroni has each key.
-func TestPageHasEveryKey(t *testing.T) {
+// The Patroni migration guide must list every key.
+func TestMigrationGuideListsEveryKey(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/postgresql/from-patroni.md")
 	if err != nil {

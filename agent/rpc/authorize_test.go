@@ -77,7 +77,7 @@ func TestNonMemberIsRefusedOnEveryMethod(t *testing.T) {
 	}
 }
 
-func TestStrangerMayOnlyEnroll(t *testing.T) {
+func TestUnauthenticatedClientMayOnlyEnroll(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	stranger := credentials.NewTLS(identity.NewToken(w.ca).ClientConfig())
@@ -98,7 +98,7 @@ func TestStrangerMayOnlyEnroll(t *testing.T) {
 		t.Errorf("%d calls reached the backend (want the enrolment only), %d Raft", w.backend.count(), w.raft.count())
 	}
 
-	// Nor may it send much.
+	// A non-member's message size is limited too.
 	err := conn.Invoke(testContext(t), "/ferryman.Peer/Enroll", rpc.EnrollRequest{Request: make([]byte, 1<<20)}, new(rpc.EnrollReply), grpc.ForceCodecV2(rpc.NewCodec()))
 	if err == nil || w.backend.count() != 1 {
 		t.Errorf("a megabyte from a stranger: %v, %d calls", err, w.backend.count())
@@ -138,7 +138,7 @@ func TestCertificatesThatAreRefused(t *testing.T) {
 		if !errors.Is(err, c.want) || !errors.Is(err, model.ErrUnavailable) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
-		// One that does not care who answers is refused by the server.
+		// The server refuses a client that skips server verification.
 		config := c.id.ClientConfig(identity.AnyNode)
 		config.VerifyConnection = nil
 		for method, err := range w.everyMethod(t, w.dial(t, grpc.WithTransportCredentials(credentials.NewTLS(config)))) {
@@ -152,7 +152,7 @@ func TestCertificatesThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestAnotherNodeAnswers(t *testing.T) {
+func TestClientRejectsUnexpectedNode(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	clients := rpc.NewClients(w.node(t, "n2"))
@@ -229,7 +229,7 @@ func send(t *testing.T, conn *grpc.ClientConn, call string, messages ...*structp
 	return nil
 }
 
-func TestEveryMessageOfAStreamIsJudged(t *testing.T) {
+func TestEveryStreamMessageIsAuthorized(t *testing.T) {
 	t.Parallel()
 	mine, others, data := raftMessage("id2", "a:2"), raftMessage("id1", "a:1"), new(structpb.Struct)
 	for name, c := range map[string]struct {
@@ -279,7 +279,7 @@ func TestRemovedMemberIsCutOffOnAnOpenStream(t *testing.T) {
 	}
 }
 
-func TestNewNodeListensToThoseItWasTold(t *testing.T) {
+func TestNewNodeAcceptsAdmittedPeers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.membership.set() // no state yet
@@ -305,7 +305,7 @@ func TestNewNodeListensToThoseItWasTold(t *testing.T) {
 	if err := message("n2", "id2", "a:2"); err != nil {
 		t.Errorf("told of a new address: %v", err)
 	}
-	// A record that is not complete admits no message without a sender.
+	// An incomplete record does not admit messages without a sender.
 	w.members.Admit(rpc.Node{Name: "n3"})
 	if err := message("n3", "", ""); !errors.Is(err, rpc.ErrWrongSender) {
 		t.Errorf("an empty record: %v, want ErrWrongSender", err)
@@ -316,7 +316,7 @@ func TestNewNodeListensToThoseItWasTold(t *testing.T) {
 	}
 }
 
-func TestJoinSpeaksForOneselfOnly(t *testing.T) {
+func TestJoinMustMatchCallerIdentity(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	c := w.client(t, w.node(t, "n9")) // no member yet

@@ -89,7 +89,7 @@ func TestControl(t *testing.T) {
 	if err := c.Discard(ctx, rpc.DiscardRequest{Paths: []string{"/a"}}); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), `"/a"`) {
 		t.Errorf("Discard: %v, want it refused with the path", err)
 	}
-	// Who asked is what the kernel says.
+	// The caller's identity comes from the kernel.
 	if err := c.Request(ctx, model.Request{Kind: model.RequestPause, By: "somebody else"}); err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func TestMayControl(t *testing.T) {
 	}
 }
 
-func TestControlSocketThatIsNotThere(t *testing.T) {
+func TestMissingOrStaleControlSocket(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "control.sock")
 	_, err := dialControl(t, path).Report(testContext(t))
@@ -134,7 +134,7 @@ func TestControlSocketThatIsNotThere(t *testing.T) {
 		t.Errorf("no socket: %v", err)
 	}
 
-	// What a killed agent leaves behind.
+	// Leave a stale socket, as a killed agent does.
 	ln, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
@@ -168,7 +168,7 @@ func TestListenControlKeepsOtherFiles(t *testing.T) {
 	}
 }
 
-// TestControlAsAnotherUser runs itself as a user who may and as one who may not.
+// TestControlAsAnotherUser re-executes itself as an authorized and as an unauthorized user.
 func TestControlAsAnotherUser(t *testing.T) {
 	if path := os.Getenv("FERRYMAN_TEST_SOCKET"); path != "" {
 		if _, err := dialControl(t, path).Report(testContext(t)); err != nil {
@@ -222,7 +222,7 @@ func TestControlAsAnotherUser(t *testing.T) {
 	if err := as(60001, 60001, group); err != nil {
 		t.Error("the supplementary group was refused")
 	}
-	// Somebody opened the socket to all: the credentials still decide.
+	// Even if the socket is world-writable, peer credentials decide.
 	if err := os.Chmod(path, 0o666); err != nil {
 		t.Fatal(err)
 	}

@@ -10,10 +10,10 @@ import (
 // NewCodec lets tests speak to the server without a client of ours.
 var NewCodec = newCodec
 
-// FromStatus lets them read its errors.
+// FromStatus converts a gRPC status to an error.
 var FromStatus = fromStatus
 
-// ToStatus lets them make such errors.
+// ToStatus converts an error to a gRPC status.
 var ToStatus = toStatus
 
 // MayControl is the control socket's rule.
@@ -26,5 +26,5 @@ func (c *ControlClient) InvokeControl(ctx context.Context, method string, req, r
 	return fromStatus(c.conn.Invoke(ctx, method, req, resp, grpc.ForceCodecV2(newCodec())))
 }
 
-// StopWithin sets how long calls may go on at the end.
+// StopWithin sets how long calls may continue during shutdown.
 func (s *Server) StopWithin(d time.Duration) { s.within = d }

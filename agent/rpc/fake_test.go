@@ -29,7 +29,7 @@ type backend struct {
 
 	mu      sync.Mutex
 	calls   int
-	polled  chan struct{} // if set, told of each look at the status
+	polled  chan struct{} // if set, signaled on each status poll
 	seq     uint64
 	changed chan struct{}
 	stopped []rpc.StopRequest
@@ -283,7 +283,7 @@ func (r *raftService) register(reg grpc.ServiceRegistrar) {
 	}, r)
 }
 
-// world is one served node, n1 of the cluster "orders", and what it knows.
+// world is a served node, n1 of the cluster "orders", and its state.
 type world struct {
 	ca         *identity.CA
 	backend    *backend
@@ -293,7 +293,7 @@ type world struct {
 	address    string
 	server     *rpc.Server
 	info       map[string]grpc.ServiceInfo
-	stop       func() error // ends the server and says how it ended
+	stop       func() error // stops the server and returns its error
 }
 
 func newWorld(t *testing.T) *world {
@@ -426,7 +426,7 @@ func (w *world) everyMethod(t *testing.T, conn *grpc.ClientConn) map[string]erro
 	return errs
 }
 
-// ignoreEOF: a send on a stream that has ended says EOF; the receive says why.
+// ignoreEOF drops the EOF of a send on a closed stream. The next receive returns the cause.
 func ignoreEOF(err error) error {
 	if err != nil && err.Error() == "EOF" {
 		return nil

@@ -9,8 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// Who is let in, and whom this node believes when it calls.
-func TestJudge(t *testing.T) {
+// Checks which peers are accepted as callers and as servers.
+func TestPeerAuthorization(t *testing.T) {
 	t.Parallel()
 	m := &membership{outcasts: map[string]string{"stolen": "n3"}, admitted: map[string]string{"new": "n4"}}
 	m.set(rpc.Node{ID: "id1", Name: "n1", Keys: "one,older"}, rpc.Node{ID: "id2", Name: "n2"}, rpc.Node{ID: "id8", Name: "n8", Keys: "eight", Foreign: true})
@@ -22,7 +22,7 @@ func TestJudge(t *testing.T) {
 		doubt          error
 		vouched        string
 		closed         bool
-		calls, answers error // what becomes of it when it calls, and when it is called
+		calls, answers error // the result when the peer calls and when it is called
 	}{
 		"a member by its key":                    {node: "n1", key: "one"},
 		"whose certificate ran out":              {node: "n1", key: "one", doubt: refused},
@@ -71,7 +71,7 @@ func TestJudge(t *testing.T) {
 		"another key that joins":       {"n1", "other", join, nil},
 		"renewed by its authority":     {"n8", "renewed", status, nil},
 		"thrown out":                   {"n3", "stolen", status, rpc.ErrOutcast},
-		"thrown out, and joins":        {"n3", "stolen", join, nil}, // to hear that it was
+		"thrown out, and joins":        {"n3", "stolen", join, nil}, // so that it learns of its revocation
 		"thrown out, as somebody else": {"n2", "stolen", status, rpc.ErrOutcast},
 	} {
 		err := members.Authorize(rpc.Call{Peer: identity.Peer{Cluster: "orders", Name: tt.node}, Key: tt.key, Method: tt.method, First: true})

@@ -112,7 +112,7 @@ func TestUnknownMethod(t *testing.T) {
 	}
 }
 
-func TestNobodyAnswers(t *testing.T) {
+func TestCallToUnreachablePeer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	c := w.client(t, w.node(t, "n2"))
@@ -128,9 +128,8 @@ func TestNobodyAnswers(t *testing.T) {
 	}
 }
 
-// A connection that fails as a certificate ran out is no matter of the network: whose it
-// is, is said on both sides.
-func TestACertificateThatRanOutIsNamed(t *testing.T) {
+// If a connection fails because a certificate expired, both sides say whose certificate it is.
+func TestErrorNamesExpiredCertificate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	late := nodeOf(t, w.ca, "n2", time.Nanosecond)
@@ -167,7 +166,7 @@ func TestLongPoll(t *testing.T) {
 		t.Errorf("wait over: %d, %v, want the same status", st.Seq, err)
 	}
 
-	// Many wait; some give up, the others are told of the change.
+	// Some waiters cancel; the others are notified of the change.
 	const waiters = 20
 	w.backend.mu.Lock()
 	w.backend.polled = make(chan struct{}, waiters)
@@ -304,7 +303,7 @@ func TestEnroll(t *testing.T) {
 	}
 	ctx := testContext(t)
 
-	// A node of another cluster is told nothing that it could use.
+	// A node of another cluster learns nothing useful.
 	other := newWorld(t)
 	other.backend.enroll = func(_ context.Context, req rpc.EnrollRequest) (rpc.EnrollReply, error) {
 		if req.Token != "" {
@@ -347,8 +346,8 @@ func TestEnroll(t *testing.T) {
 	}
 }
 
-// Where members are known by their keys, newcomer and member prove to each other that
-// they know the token, and nobody signs anything but himself.
+// With key-based membership, both sides prove that they know the token, and each signs only its own
+// certificate.
 func TestEnrollByKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -384,7 +383,7 @@ func TestEnrollByKey(t *testing.T) {
 	}
 }
 
-// serveFollower is a second node of w's cluster that sends everybody to w.
+// serveFollower serves a second node of w's cluster, which redirects callers to w.
 func serveFollower(t *testing.T, w *world) *world {
 	t.Helper()
 	f := &world{ca: w.ca, backend: newBackend(), membership: w.membership, members: w.members}

@@ -8,8 +8,8 @@ import (
 	"ferryman/model"
 )
 
-// What speaks against a stop is read when it is about to begin, and not only when it was decided.
-func TestAStopAsksOnceMore(t *testing.T) {
+// Stop blockers are checked again just before the stop, not only when it is planned.
+func TestStopRechecksBlockers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-// keeper is an engine beside whose data others lie.
+// keeper is an engine that has preserved data directories.
 type keeper struct {
 	dbhooks.Engine
 	asides []model.Aside
@@ -24,7 +24,7 @@ func (k keeper) Status(ctx context.Context) (model.Instance, error) {
 	return in, err
 }
 
-// Only what is set aside is removed, and nothing where something else is named too.
+// Only preserved data is removed, and nothing is removed if the request also names another path.
 func TestDiscard(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -38,7 +38,7 @@ func TestDiscard(t *testing.T) {
 		deps := newHost(t).deps()
 		deps.Services[0].Engine = keeper{deps.Services[0].Engine, []model.Aside{{Path: old}}}
 		a := run(t, deps)
-		synctest.Wait() // until it has looked once
+		synctest.Wait() // wait for the first observation
 		for _, paths := range [][]string{{data}, {old, data}, {old + "/../data"}, {old + "/log"}, {""}} {
 			if err := a.Discard(paths); !errors.Is(err, model.ErrInvalid) {
 				t.Errorf("discard %q: got %v, want it refused", paths, err)

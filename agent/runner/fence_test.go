@@ -15,12 +15,12 @@ import (
 	"ferryman/model"
 )
 
-// diary notes in which order a unit was killed and its instance marked.
+// diary records the order in which a unit is killed and its instance is marked.
 type diary struct {
 	runner.Units
 	mu     sync.Mutex
 	lines  []string
-	refuse map[string]error // what fails, by its line
+	refuse map[string]error // errors to return, by diary line
 }
 
 func (d *diary) note(line string) error {
@@ -37,7 +37,7 @@ func (d *diary) Kill(ctx context.Context, name string) error {
 	return d.Units.Kill(ctx, name)
 }
 
-// watched has the host write into a diary.
+// watched makes the host record its actions in a diary.
 func (h *host) watched(refuse map[string]error) (runner.Deps, *diary) {
 	deps := h.deps()
 	d := &diary{Units: deps.Units, refuse: refuse}
@@ -104,7 +104,7 @@ func TestFence(t *testing.T) {
 	}
 }
 
-// Without Kill a fence is the database's own, which goes on running.
+// Without Kill, the database fences itself and keeps running.
 func TestAFenceWithoutKillAsksTheDatabase(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -119,8 +119,7 @@ func TestAFenceWithoutKillAsksTheDatabase(t *testing.T) {
 	})
 }
 
-// A database that does not answer is killed all the same, and while a step that
-// waits for it holds its service.
+// An unresponsive database is killed, even while another step that waits for it holds the service.
 func TestFenceDoesNotWaitForTheDatabase(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -178,14 +177,14 @@ func TestWritable(t *testing.T) {
 	}
 }
 
-// held is a lease that a test grants and ends.
+// held is a lease that the test grants and expires.
 type held struct {
 	granted chan struct{}
 	ctx     context.Context
 	end     context.CancelCauseFunc
 	mu      sync.Mutex
 	asked   []uint64 // epochs
-	let     int      // how often it was given back
+	let     int      // number of releases
 }
 
 var errLost = errors.New("the lease is lost")
@@ -216,9 +215,8 @@ func (l *held) hold(ctx context.Context, epoch uint64) (context.Context, context
 	}, nil
 }
 
-// TestWhatMakesWritableHoldsTheLease is about promote and unfence: they begin
-// with the lease, and end with it.
-func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
+// Promote and unfence need the lease to start, and are canceled when it expires.
+func TestPromoteAndUnfenceRequireLease(t *testing.T) {
 	t.Parallel()
 	for _, op := range []model.Op{model.OpPromote, model.OpUnfence} {
 		under := func(t *testing.T) (*host, *held, agent, model.Step) {

@@ -17,16 +17,16 @@ import (
 	store "ferryman/upgrade/install/fake"
 )
 
-// host is what outlives an agent: a disk, a service manager, a store, and one database "db" beside
-// another, the primary "p".
+// host is the state that survives an agent: a disk, a service manager, a release store, the
+// database "db" and its primary "p".
 type host struct {
 	file    disk.File
 	units   *units.Units
 	store   store.Store
 	cluster *database.Cluster
 	db, p   *database.Engine
-	// exits are the reasons with which agents were asked to end, and whether the journal held a
-	// step's end by then.
+	// exits records the reason of each exit request, and whether the step's outcome was already
+	// journaled.
 	exits    []string
 	recorded []bool
 }
@@ -94,7 +94,7 @@ func run(t *testing.T, d runner.Deps) agent {
 
 func (h *host) run(t *testing.T) agent { t.Helper(); return run(t, h.deps()) }
 
-// carry runs a step to its end.
+// carry runs a step to completion.
 func (a agent) carry(t *testing.T, s model.Step) model.Outcome {
 	t.Helper()
 	for {

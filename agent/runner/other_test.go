@@ -12,9 +12,9 @@ import (
 	"ferryman/systemd"
 )
 
-// A database that somebody else runs is seen running. Nothing is started beside it, and it is not
-// dead because the unit is.
-func TestADatabaseThatNoUnitRuns(t *testing.T) {
+// A database started outside its unit is reported as running, although the unit is inactive. No
+// second server is started.
+func TestDatabaseRunningOutsideItsUnit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

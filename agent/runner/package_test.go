@@ -8,9 +8,9 @@ import (
 	"ferryman/model"
 )
 
-// A release that is a package is staged, selected and reported by what binds it, and an archive can
-// follow it.
-func TestCarriesAServiceToAPackageAndBack(t *testing.T) {
+// A package release is staged, selected and reported by its digest, and can be replaced by a
+// tarball release.
+func TestSwitchServiceToPackageAndBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -27,7 +27,7 @@ func TestCarriesAServiceToAPackageAndBack(t *testing.T) {
 				t.Errorf("staged: got %q, want %s among them", got, to.Release.Digest())
 			}
 			a.must(t, step(id+1, model.OpStop, model.Args{}))
-			to.Release = nil // as a passage has it
+			to.Release = nil // as in a node update
 			a.must(t, step(id+2, model.OpSwitch, to))
 			a.must(t, step(id+3, model.OpStart, model.Args{}))
 			if s := a.service(t); !s.Launched.Equal(to.Target()) || s.Instance.Version != to.Version {
@@ -38,7 +38,7 @@ func TestCarriesAServiceToAPackageAndBack(t *testing.T) {
 			}
 			id += 4
 		}
-		// The agent that comes next knows it too, without its journal.
+		// The next agent knows the release even without the journal.
 		a.end()
 		h.file.Set([]byte("{"))
 		b := h.run(t)

@@ -9,9 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// TestStartBringsTheParameters: a start has the database run with what was selected before, the
-// first time too.
-func TestStartBringsTheParameters(t *testing.T) {
+// Every start, including the first, applies the selected parameters.
+func TestStartAppliesParameters(t *testing.T) {
 	t.Parallel()
 	failing := errors.New("no database to connect to")
 	for name, test := range map[string]struct {

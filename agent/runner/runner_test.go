@@ -21,7 +21,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-func TestCarriesAServiceToAVersion(t *testing.T) {
+func TestUpgradeServiceToVersion(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -53,14 +53,14 @@ func TestCarriesAServiceToAVersion(t *testing.T) {
 		if out := a.carry(t, step(id+6, model.OpVerify, other)); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
 			t.Errorf("verify of another generation: got %+v, want it failed with the one that runs", out)
 		}
-		// An agent that comes later adopts what runs, with what it was started under.
+		// A restarted agent adopts the running process and the settings that it was started with.
 		starts := h.units.Starts("db")
 		a.end()
 		b := h.run(t)
 		if s := b.service(t); !s.Launched.Equal(to.Target()) || !s.Selected.Equal(to.Target()) || h.units.Starts("db") != starts {
 			t.Errorf("adopted: got %+v", s)
 		}
-		// Without a version a switch keeps the one that there is.
+		// A switch without a version keeps the current one.
 		b.must(t, step(id+7, model.OpSwitch, model.Args{RestartGeneration: 7}))
 		if s := b.service(t); s.Selected.Version != "2.0" || s.Selected.RestartGeneration != 7 || s.Launched.RestartGeneration != 5 {
 			t.Errorf("switched without a version: got selected %+v, launched %+v", s.Selected, s.Launched)
@@ -68,7 +68,7 @@ func TestCarriesAServiceToAVersion(t *testing.T) {
 	})
 }
 
-func TestRepeatReturnsTheRecord(t *testing.T) {
+func TestRepeatedStepReturnsRecordedOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -94,7 +94,7 @@ func TestRepeatReturnsTheRecord(t *testing.T) {
 	})
 }
 
-func TestOneStepAService(t *testing.T) {
+func TestOneStepAtATimePerService(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -121,7 +121,7 @@ func TestOneStepAService(t *testing.T) {
 	})
 }
 
-func TestDeadline(t *testing.T) {
+func TestStepDeadline(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -135,8 +135,8 @@ func TestDeadline(t *testing.T) {
 	})
 }
 
-// What is the host's is told apart from what is the release's.
-func TestAHostThatIsNotReady(t *testing.T) {
+// Host problems are distinguished from release problems.
+func TestHostErrorIsNotBlamedOnRelease(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -159,7 +159,7 @@ func TestAHostThatIsNotReady(t *testing.T) {
 	})
 }
 
-func TestAUnitThatIsNotThere(t *testing.T) {
+func TestMissingUnit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -178,7 +178,7 @@ func TestAUnitThatIsNotThere(t *testing.T) {
 	})
 }
 
-// What runs of a unit that nothing can start any more is seen, fenced and stopped all the same.
+// The process of a masked unit can still be observed, fenced and stopped.
 func TestAUnitThatIsMaskedWhileItRuns(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, agent, uint64){
@@ -255,8 +255,8 @@ func (u *talking) Start(ctx context.Context, unit systemd.Unit) error {
 	return u.Units.Start(ctx, unit)
 }
 
-// The reason of a failed start quotes the process that failed, and none before it.
-func TestTheLogOfAFailedStartIsItsOwn(t *testing.T) {
+// The error of a failed start quotes only the output of the process that failed.
+func TestFailedStartQuotesOnlyItsOwnOutput(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -275,7 +275,7 @@ func TestTheLogOfAFailedStartIsItsOwn(t *testing.T) {
 	})
 }
 
-func TestUnsupported(t *testing.T) {
+func TestUnsupportedOperation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -321,11 +321,11 @@ func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 		op    model.Op
 		args  model.Args
 		want  model.OutcomeStatus
-		calls int // in all, with the one that was cut off
+		calls int // total, including the interrupted call
 	}{
 		{model.OpFence, model.Args{Epoch: 1}, model.StatusDone, 2},
 		{model.OpClone, model.Args{From: "p"}, model.StatusFailed, 1},
-		{model.OpInitialise, model.Args{}, model.StatusDone, 1}, // there are data: that is how it came out
+		{model.OpInitialise, model.Args{}, model.StatusDone, 1}, // existing data shows that it succeeded
 	}
 	for _, test := range tests {
 		t.Run(string(test.op), func(t *testing.T) {
@@ -361,9 +361,9 @@ func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 	}
 }
 
-// An agent dies at each write of its journal, before or after the new content is there. Whatever
-// happens, the step ends once it is asked for again, what must not run twice does not, and an agent
-// that was asked to end had recorded that before.
+// The agent crashes just before or after each journal write. In every case the step finishes when
+// requested again, non-idempotent operations do not run twice, and an exit request is journaled
+// before the exit.
 func TestCrashAtEachWrite(t *testing.T) {
 	t.Parallel()
 	steps := []model.Step{
@@ -412,7 +412,7 @@ func crashAt(t *testing.T, s model.Step, fault disk.Fault, at int) (crashed bool
 			crashed = true
 			return fault
 		}
-		return disk.Lost // the dead write nothing
+		return disk.Lost // a crashed agent writes nothing
 	})
 	if _, err := a.Run(s); err != nil && at > 1 {
 		t.Fatalf("run: %v", err)
@@ -481,7 +481,7 @@ func TestLostJournal(t *testing.T) {
 		}
 		b.end()
 
-		c := h.run(t) // the doubt outlives agents
+		c := h.run(t) // the unknown outcome survives restarts
 		if out := c.carry(t, step(id+2, model.OpClone, model.Args{From: "p"})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
 			t.Errorf("an unsafe step of unknown fate: got %+v, want it failed", out)
 		}
@@ -518,16 +518,16 @@ func TestNothingBeginsWithoutAJournal(t *testing.T) {
 			t.Errorf("problems: got %q, want the disk's", got)
 		}
 		h.file.Fault(nil)
-		a.must(t, clone) // it was not begun before, so there is no doubt about it
+		a.must(t, clone) // it never began, so it is safe to run
 		if got := a.Status().Problems; len(got) != 0 {
 			t.Errorf("problems after it can be written again: got %q", got)
 		}
 	})
 }
 
-// The way out of a full disk takes no room: what moves the primary runs without a record on disk,
-// once all the same, and the record follows when there is room again.
-func TestThePrimaryMovesWithoutAJournal(t *testing.T) {
+// Switchover steps must work on a full disk. They run exactly once without a journal record, which
+// is written when space is available again.
+func TestSwitchoverRunsWithUnwritableJournal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -560,7 +560,7 @@ func TestThePrimaryMovesWithoutAJournal(t *testing.T) {
 			t.Errorf("problems: got %q, want the disk's", got)
 		}
 		h.file.Fault(nil)
-		time.Sleep(time.Minute) // nothing is asked of it, and it looks by itself
+		time.Sleep(time.Minute) // the runner retries by itself
 		if got := a.Status().Problems; len(got) != 0 {
 			t.Errorf("problems after there is room again: got %q", got)
 		}
@@ -570,8 +570,8 @@ func TestThePrimaryMovesWithoutAJournal(t *testing.T) {
 	})
 }
 
-// Nobody can write from a fence on, and so its end is told before the disk has it.
-func TestAFenceWaitsForNoRecord(t *testing.T) {
+// Writes are blocked from the fence on, so its outcome is reported before the journal is synced.
+func TestFenceDoesNotWaitForJournal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -697,9 +697,9 @@ func TestWitness(t *testing.T) {
 	})
 }
 
-// TestTrial: a release of the agent is on trial until the cluster's state says
-// that it has arrived, and then that it is the one of all.
-func TestTrial(t *testing.T) {
+// An agent upgrade stays unconfirmed until the cluster state records it for this node, and later
+// for all nodes.
+func TestUnconfirmedAgentUpgrade(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -742,7 +742,7 @@ func TestTrial(t *testing.T) {
 			t.Errorf("it shows release %q, put back %v", got.Release, got.PutBack)
 		}
 
-		// What does not hold is told, and what all have is installed again.
+		// A release that keeps crashing is reported, and the cluster's release is reinstalled.
 		back := model.Args{Engine: model.AgentEngine, RestartGeneration: 1}
 		b.must(t, node(10, model.OpSwitch, back))
 		h.store.PutBack(model.AgentEngine, "it ended 2 times")
@@ -760,7 +760,7 @@ func TestTrial(t *testing.T) {
 	})
 }
 
-func TestStatusWakes(t *testing.T) {
+func TestStatusChangeWakesWaiters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -828,8 +828,8 @@ func TestHungDatabase(t *testing.T) {
 	})
 }
 
-// Of a replica that fetched a copy by itself nothing else tells what it had.
-func TestWhatADatabaseHeldBeforeIsRemembered(t *testing.T) {
+// If a replica resyncs by itself, this is the only record of its earlier position.
+func TestPositionBeforeResyncIsRemembered(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -838,7 +838,7 @@ func TestWhatADatabaseHeldBeforeIsRemembered(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		had := a.service(t).Instance
 		a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
-		h.db.Faults(database.Faults{Hang: true}) // and it stays while nobody answers
+		h.db.Faults(database.Faults{Hang: true}) // it is kept while the database hangs
 		time.Sleep(5 * time.Second)
 		now := a.service(t).Instance
 		if want := (model.Place{History: had.History, Position: had.Position}); now.History == had.History || now.Before == nil || *now.Before != want {
@@ -891,8 +891,9 @@ func TestVerifyWaitsForHealth(t *testing.T) {
 	})
 }
 
-// A switchover to one that holds more than the primary that came up: it has nobody to follow.
-func TestASuccessorProvesWhatItHoldsWithoutAPrimary(t *testing.T) {
+// The switchover candidate is ahead of the restarted primary, so it has no primary to replicate
+// from.
+func TestCandidateIsVerifiedWithoutPrimary(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -916,8 +917,9 @@ func TestASuccessorProvesWhatItHoldsWithoutAPrimary(t *testing.T) {
 	})
 }
 
-// What counts as an end of its own has its next starts wait, and its primary replaced.
-func TestAnEndWithTheHostIsNoneOfItsOwn(t *testing.T) {
+// A host failure must not count as a database crash, which would delay restarts and cause a
+// failover.
+func TestHostFailureIsNotCountedAsDatabaseCrash(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -937,7 +939,7 @@ func TestAnEndWithTheHostIsNoneOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestStartedBehindOurBack(t *testing.T) {
+func TestDatabaseStartedExternally(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

@@ -18,9 +18,9 @@ func (a alone) Traits() model.Traits {
 	return t
 }
 
-// Two services of one engine: what one is switched to is nothing to the other, and a fence is for
-// the one that can be a primary.
-func TestServicesAreNeighbours(t *testing.T) {
+// Two services of one engine switch releases independently. A fence applies only to the one that
+// can be primary.
+func TestServicesOnOneNodeAreIndependent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

@@ -11,7 +11,7 @@ import (
 	"ferryman/model"
 )
 
-// precious is a database that nothing else has the data of.
+// precious is a database with data that exists nowhere else.
 type precious struct{ dbhooks.Engine }
 
 func (p precious) Traits() model.Traits {
@@ -27,7 +27,7 @@ func (p precious) Do(ctx context.Context, op model.Op, args model.Args) (model.R
 	return p.Engine.Do(ctx, op, args)
 }
 
-func TestWhatWouldBeLostIsNotStopped(t *testing.T) {
+func TestStopIsRefusedIfDataWouldBeLost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

@@ -14,15 +14,15 @@ import (
 	"ferryman/systemd"
 )
 
-// stopping is a database whose fence ends its server, and which tells from its disk what it holds.
+// stopping is a database whose fence stops the server, and whose position can be read from disk.
 type stopping struct {
 	*database.Engine
 	units systemd.Units
-	lasts time.Duration // how long the process has other things to do after its fence
+	lasts time.Duration // how long the process takes to exit after the fence
 
 	mu   sync.Mutex
 	down bool
-	held model.Instance // what its disk tells
+	held model.Instance // the state on disk
 }
 
 func (e *stopping) Traits() model.Traits {
@@ -59,7 +59,7 @@ func (e *stopping) is(down bool, held model.Instance) {
 	e.down, e.held = down, held
 }
 
-// signals notes with what a unit is to be stopped.
+// signals records the signal with which a unit is stopped.
 type signals struct {
 	systemd.Units
 	stop syscall.Signal
@@ -70,9 +70,9 @@ func (s *signals) Start(ctx context.Context, u systemd.Unit) error {
 	return s.Units.Start(ctx, u)
 }
 
-// TestFenceThatStops: what the database tells from its disk counts, and the next start waits for
-// the end of the process, and finds no crash.
-func TestFenceThatStops(t *testing.T) {
+// The position is read from disk. The next start waits for the process to exit and does not count a
+// crash.
+func TestFenceThatStopsTheServer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -101,7 +101,7 @@ func TestFenceThatStops(t *testing.T) {
 			t.Errorf("the start after it says %q: that was no crash", out.Reason)
 		}
 
-		// What a disk does not tell after a crash is not made up from before.
+		// If the disk shows no position after a crash, the earlier one is not reused.
 		db.is(false, model.Instance{Initialised: true, Epoch: 2})
 		h.units.Exit("db", 1)
 		a.Look()
@@ -112,7 +112,7 @@ func TestFenceThatStops(t *testing.T) {
 	})
 }
 
-// deaf is a database whose engine says that a fence is done, and does nothing.
+// deaf is an engine whose fence reports success but does nothing.
 type deaf struct{ *stopping }
 
 func (e deaf) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
@@ -122,8 +122,8 @@ func (e deaf) Do(ctx context.Context, op model.Op, args model.Args) (model.Resul
 	return e.stopping.Do(ctx, op, args)
 }
 
-// TestFenceThatDoesNotStop: no engine is believed that a database is fenced which accepts writes.
-func TestFenceThatDoesNotStop(t *testing.T) {
+// A fence fails if the database still accepts writes, whatever the engine reports.
+func TestFenceFailsIfDatabaseStaysWritable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

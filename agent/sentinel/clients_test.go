@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/sentinel"
 )
 
-// library is a client as applications have it, which says HELLO and who it is.
+// library returns a client as applications use it, which sends HELLO and identifies itself.
 func library(t *testing.T, address string, protocol int) *goredis.SentinelClient {
 	t.Helper()
 	c := goredis.NewSentinelClient(&goredis.Options{Addr: address, Protocol: protocol, Username: "somebody", Password: "secret", ClientName: "a-test", MaxRetries: -1})
@@ -24,8 +24,8 @@ func library(t *testing.T, address string, protocol int) *goredis.SentinelClient
 	return c
 }
 
-// What libraries look at is as a Sentinel has it, in both versions of the protocol.
-func TestLibraries(t *testing.T) {
+// The fields that client libraries read match Redis Sentinel's in RESP2 and RESP3.
+func TestClientLibraryCompatibility(t *testing.T) {
 	t.Parallel()
 	s, address := serve(t, sentinel.Config{})
 	lost := of(2)
@@ -82,8 +82,8 @@ func TestLibraries(t *testing.T) {
 	}
 }
 
-// Subscribers hear of another primary, once, and of nothing else.
-func TestSubscribers(t *testing.T) {
+// Subscribers are notified once of a new primary, and of nothing else.
+func TestSubscribersAreNotifiedOfNewPrimary(t *testing.T) {
 	t.Parallel()
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprint("protocol ", protocol), func(t *testing.T) {
@@ -125,8 +125,8 @@ func TestSubscribers(t *testing.T) {
 	}
 }
 
-// What may be out of date is not said, unless the primary here vouches for itself.
-func TestWhatMayBeOldIsNotSaid(t *testing.T) {
+// A possibly stale topology is not served, unless the local database is confirmed as primary.
+func TestStaleTopologyIsNotServed(t *testing.T) {
 	t.Parallel()
 	vouches, lost := false, false
 	now := time.Minute
@@ -162,7 +162,7 @@ func TestWhatMayBeOldIsNotSaid(t *testing.T) {
 	p.says("sentinel ckquorum mymaster", "+OK 3 usable Sentinels. Quorum and failover authorization can be reached")
 }
 
-// One that does not read holds up nobody, and is dropped.
+// A subscriber that does not read blocks no other client and is disconnected.
 func TestSlowSubscribers(t *testing.T) {
 	t.Parallel()
 	s, address := serve(t, sentinel.Config{})
@@ -200,7 +200,7 @@ func TestSlowSubscribers(t *testing.T) {
 	}
 }
 
-// One port answers clients that speak TLS, and those that do not.
+// One port serves both TLS and plaintext clients.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	web := httptest.NewUnstartedServer(nil) // for its certificate, which is for example.com

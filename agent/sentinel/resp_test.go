@@ -47,8 +47,8 @@ func TestReadRequest(t *testing.T) {
 	}
 }
 
-// Whatever comes, a request stays within its bounds, and what a client library would
-// send for it is read as the same.
+// For any input, a parsed request stays within the limits and survives a round trip through a
+// client's encoding.
 func FuzzReadRequest(f *testing.F) {
 	for _, s := range []string{"PING\r\n", "*2\r\n$4\r\nPING\r\n$1\r\na\r\n", "*-1\r\n", "*1\r\n$99999999999999999999\r\n", "*3\r\n$0\r\n\r\n\n"} {
 		f.Add(s)

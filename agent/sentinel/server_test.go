@@ -15,7 +15,7 @@ import (
 	"ferryman/agent/sentinel"
 )
 
-// of is a topology of three whose primary is that one.
+// of returns a three-node topology with the given primary.
 func of(primary int) sentinel.Topology {
 	t := sentinel.Topology{Name: "mymaster", Epoch: uint64(primary), Until: time.Hour}
 	for i := 1; i <= 3; i++ {
@@ -53,7 +53,7 @@ func serve(t *testing.T, cfg sentinel.Config) (s *sentinel.Server, address strin
 	return s, ln.Addr().String()
 }
 
-// person is somebody at a terminal.
+// person is a client that types inline commands.
 type person struct {
 	t     *testing.T
 	conn  net.Conn
@@ -71,7 +71,7 @@ func dial(t *testing.T, address string) person {
 	return person{t, conn, bufio.NewReader(conn)}
 }
 
-// hears reads the next lines, which are these.
+// hears checks that the next lines are the given ones.
 func (p person) hears(what string, want ...string) {
 	p.t.Helper()
 	for _, w := range want {
@@ -82,7 +82,7 @@ func (p person) hears(what string, want ...string) {
 	}
 }
 
-// says sends a line and hears the answer.
+// says sends a line and checks the reply.
 func (p person) says(line string, want ...string) {
 	p.t.Helper()
 	if _, err := io.WriteString(p.conn, line+"\r\n"); err != nil {
@@ -91,7 +91,7 @@ func (p person) says(line string, want ...string) {
 	p.hears(line, want...)
 }
 
-func TestAnswers(t *testing.T) {
+func TestCommandReplies(t *testing.T) {
 	t.Parallel()
 	s, address := serve(t, sentinel.Config{})
 	p := dial(t, address)
@@ -139,8 +139,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// Of the other Sentinels those count that answer, and a replica that is down has Redis' own flags.
-func TestWhoIsAway(t *testing.T) {
+// Only reachable Sentinels are counted, and a replica that is down has the same flags as in Redis.
+func TestUnreachableSentinelsAndReplicas(t *testing.T) {
 	t.Parallel()
 	s, address := serve(t, sentinel.Config{})
 	told := of(2)

@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-// reasons are the checks that failed, as name: reason.
+// reasons returns the failed checks as "name: reason".
 func reasons(checks []telemetry.Check) string {
 	var all []string
 	for _, c := range checks {

@@ -64,7 +64,7 @@ func facts() telemetry.Facts {
 	}
 }
 
-// follower is n2, well and in touch.
+// follower returns the facts of n2, which is healthy and connected.
 func follower() telemetry.Facts {
 	f := facts()
 	f.Report, f.Raft.Leads, f.Raft.LastContact = nil, false, before(100*time.Millisecond)

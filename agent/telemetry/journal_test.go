@@ -19,7 +19,7 @@ import (
 	"ferryman/internal/testing/testflag"
 )
 
-// journald plays the journal's end of its socket.
+// journald simulates the journal's end of the socket.
 func journald(t *testing.T) (path string, next func() map[string][]string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "fm") // a socket's path must be short
@@ -111,7 +111,7 @@ func TestJournal(t *testing.T) {
 	}
 }
 
-func TestJournalThatIsAway(t *testing.T) {
+func TestUnavailableJournal(t *testing.T) {
 	t.Parallel()
 	var stderr bytes.Buffer
 	h, err := telemetry.NewJournal(filepath.Join(t.TempDir(), "none"), &stderr, slog.LevelInfo)
@@ -124,8 +124,8 @@ func TestJournalThatIsAway(t *testing.T) {
 	}
 }
 
-// A journal that reads nothing, and whose queue is full, holds nobody up for long; afterwards it
-// hears how much it missed.
+// A journal with a full queue blocks logging only briefly. The number of dropped lines is logged
+// later.
 func TestJournalThatHangs(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
@@ -136,7 +136,7 @@ func TestJournalThatHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := slog.New(h)
-	const lines = 600 // more than the kernel keeps for one that does not read
+	const lines = 600 // more than the socket buffers
 	said := make(chan struct{})
 	go func() {
 		defer close(said)
@@ -159,7 +159,7 @@ func TestJournalThatHangs(t *testing.T) {
 		log.Info("more")
 		more++
 	}
-	if least := lines - took; missed < least || missed > least+more { // where this machine is slow, some of more are among them
+	if least := lines - took; missed < least || missed > least+more { // a slow machine also drops some of the later lines
 		t.Errorf("the journal took %d of %d lines, and heard that it missed %d", took, lines, missed)
 	}
 	if stderr.Len() > 0 {
@@ -189,8 +189,8 @@ func TestOnJournal(t *testing.T) {
 	}
 }
 
-// What is written is found by its fields.
-func TestTheJournalOfAHost(t *testing.T) {
+// Entries in the real journal can be found by their fields.
+func TestEntriesAreSearchableInSystemJournal(t *testing.T) {
 	if _, err := os.Stat(telemetry.JournalSocket); err != nil {
 		t.Skip("needs systemd's journal; scripts/lab/test runs this")
 	}

@@ -48,8 +48,8 @@ func rules(t *testing.T) []rule {
 	return all
 }
 
-// A rule about a metric that nobody exports never fires, and nobody notices.
-func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
+// An alert on a metric that is not exported would silently never fire.
+func TestAlertsUseOnlyExportedMetrics(t *testing.T) {
 	t.Parallel()
 	guarded := facts()
 	guarded.Report.Writes = model.Writes{Status: model.WritesUnavailable, Since: now}
@@ -69,7 +69,7 @@ func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
 	}
 }
 
-// Whoever is woken reads what it is about, and where to go on.
+// Every alert describes the problem and links to instructions.
 func TestAlertsSayWhatToDo(t *testing.T) {
 	t.Parallel()
 	explained, err := os.ReadFile(monitoring)
@@ -97,7 +97,7 @@ func TestAlertsSayWhatToDo(t *testing.T) {
 	}
 }
 
-// anchors are the headings of a page as links name them.
+// anchors returns the link anchors of a page's headings.
 func anchors(page []byte) (all []string) {
 	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllSubmatch(page, -1) {
 		all = append(all, strings.ReplaceAll(strings.ToLower(string(m[1])), " ", "-"))
@@ -105,7 +105,7 @@ func anchors(page []byte) (all []string) {
 	return all
 }
 
-// The rules fire when they should, and only then, by Prometheus' own word.
+// promtool checks that the alerts fire exactly when they should.
 func TestPromtool(t *testing.T) {
 	t.Parallel()
 	promtool, err := exec.LookPath("promtool")

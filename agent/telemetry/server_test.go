@@ -64,7 +64,7 @@ func ask(t *testing.T, method, url string) (int, string) {
 	return response.StatusCode, string(body)
 }
 
-// fresh are facts of now, as a follower or the leader has them.
+// fresh returns current facts of a follower or the leader.
 func fresh(f telemetry.Facts) telemetry.Facts {
 	late := time.Since(f.At)
 	f.At, f.Raft.LastContact = f.At.Add(late), f.Raft.LastContact.Add(late)
@@ -76,7 +76,7 @@ func fresh(f telemetry.Facts) telemetry.Facts {
 	return f
 }
 
-func TestHealthIsAnswered(t *testing.T) {
+func TestHealthEndpoints(t *testing.T) {
 	t.Parallel()
 	ill := follower()
 	ill.Status.Services[0].Instance.Healthy, ill.Status.Services[0].Instance.Reason = false, "does not stream\nits log"
@@ -124,8 +124,7 @@ func TestHealthIsAnswered(t *testing.T) {
 	}
 }
 
-// scrape are the metrics of ours that a server gives, without their age and the
-// version of Go.
+// scrape returns Ferryman's metrics from a server, without their age and the Go version.
 func scrape(t *testing.T, f telemetry.Facts) string {
 	t.Helper()
 	s, url := serve(t)
@@ -178,8 +177,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// A new leader does not know when the source answered the one before.
-func TestTheTimeOfTheLastAnswerIsNoneOfAnotherTerm(t *testing.T) {
+// A new leader does not know when the source last answered its predecessor.
+func TestSourceResponseTimeIsResetInNewTerm(t *testing.T) {
 	t.Parallel()
 	for _, answered := range []time.Time{{}, before(time.Hour)} {
 		f := facts()
@@ -191,8 +190,8 @@ func TestTheTimeOfTheLastAnswerIsNoneOfAnotherTerm(t *testing.T) {
 	}
 }
 
-// Reports change while they are told.
-func TestManyAskAtOnce(t *testing.T) {
+// Reports change while they are being scraped.
+func TestConcurrentScrapes(t *testing.T) {
 	t.Parallel()
 	s, url := serve(t)
 	var asking sync.WaitGroup
@@ -212,7 +211,7 @@ func TestManyAskAtOnce(t *testing.T) {
 	asking.Wait()
 }
 
-func TestListenSaysWhatToDo(t *testing.T) {
+func TestListenErrorSuggestsFix(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"ferryman/model"
 )
 
-// counted is what a tally says, by name and labels other than who speaks; of a
-// histogram, how often and how long.
+// counted returns a tally's values by name and labels, without the labels that identify the node.
+// For a histogram it returns the count and sum.
 func counted(t *testing.T, tally *telemetry.Tally) map[string]float64 {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()

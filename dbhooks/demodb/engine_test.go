@@ -12,7 +12,7 @@ import (
 	"ferryman/internal/testing/testflag"
 )
 
-// TestMain makes the test binary a demodb, as the ferryman binary is one.
+// TestMain lets the test binary act as a demodb, like the ferryman binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "demodb" {
 		os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 
 func TestConformance(t *testing.T) { conformance.Run(t, suite(t, newEngine)) }
 
-// TestConformanceWhereAFenceStops is about the other kind of database that a demodb can play.
+// Runs the suite against a demodb whose fence stops the server.
 func TestConformanceWhereAFenceStops(t *testing.T) {
 	testflag.Slow(t)
 	conformance.Run(t, suite(t, func(cfg dbhooks.Config) dbhooks.Engine {

@@ -1,4 +1,4 @@
 package demodb
 
-// Bind is how an operation connects.
+// Bind opens an operation's connection.
 var Bind = bind

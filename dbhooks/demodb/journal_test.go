@@ -71,7 +71,7 @@ func TestJournalKeepsEntries(t *testing.T) {
 	}
 }
 
-// A crash may cut the log anywhere: what was whole is kept, and the rest is gone from the file too.
+// A crash may cut the log anywhere. Complete entries are kept and the rest is truncated.
 func TestJournalCutsATornEnd(t *testing.T) {
 	t.Parallel()
 	want := someEntries()

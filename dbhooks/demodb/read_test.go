@@ -13,9 +13,9 @@ import (
 	"ferryman/model"
 )
 
-// A value that the primary alone has may be lost with it: nobody who asks for
-// what the primary holds is shown it, and a replica answers no such question.
-func TestGetFromPrimaryShowsWhatIsAcknowledged(t *testing.T) {
+// A value that only the primary has may be lost, so reads from the primary do not return it.
+// Replicas refuse such reads.
+func TestGetFromPrimaryReturnsOnlyAcknowledgedWrites(t *testing.T) {
 	t.Parallel()
 	e, addr := primary(t)
 	c := demodb.Dial(addr)
@@ -52,8 +52,8 @@ func TestGetFromPrimaryShowsWhatIsAcknowledged(t *testing.T) {
 	}
 }
 
-// A refusal says that nothing was written: a write that went to a process which
-// ended before it answered is not sent again by itself.
+// A refusal means that nothing was written, so a write is not retried if the server exits before
+// replying.
 func TestPutIsSentOnce(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -64,7 +64,7 @@ func TestPutIsSentOnce(t *testing.T) {
 	c := demodb.Dial(ln.Addr().String())
 	defer c.Close()
 	sent := make(chan string, 9)
-	go func() { // answers the first request of all and then the first of each connection, as a process does that ends and comes back
+	go func() { // simulates a server that exits and restarts between requests
 		for n := 0; ; n++ {
 			conn, err := ln.Accept()
 			if err != nil {

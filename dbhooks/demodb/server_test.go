@@ -18,8 +18,8 @@ import (
 	"ferryman/model"
 )
 
-// serve runs a demodb in this process and returns its address, its engine, and what ends it and
-// tells its error.
+// serve runs a demodb in this process. It returns the address, the engine, and a function that
+// stops the server and returns its error.
 func serve(t *testing.T, release demodb.Release) (*demodb.Engine, string, func() error) {
 	t.Helper()
 	return serveIn(t, t.TempDir(), release)
@@ -69,7 +69,7 @@ func primary(t *testing.T) (*demodb.Engine, string) {
 	return e, addr
 }
 
-func TestAloneAPrimaryWaitsOrNot(t *testing.T) {
+func TestDurabilityOfPrimaryWithoutReplicas(t *testing.T) {
 	t.Parallel()
 	e, addr := primary(t)
 	c := demodb.Dial(addr)
@@ -85,7 +85,7 @@ func TestAloneAPrimaryWaitsOrNot(t *testing.T) {
 	}
 }
 
-func TestSyncReplicasAreThoseInForce(t *testing.T) {
+func TestStatusReportsActiveSyncReplicas(t *testing.T) {
 	t.Parallel()
 	e, _ := primary(t)
 	for _, want := range []int{1, 0} {
@@ -130,7 +130,7 @@ func TestOperationDoesNotConnectAgain(t *testing.T) {
 	}
 }
 
-func TestFenceRefusesWhatIsNotAcknowledged(t *testing.T) {
+func TestFenceFailsUnacknowledgedWrites(t *testing.T) {
 	t.Parallel()
 	e, addr := primary(t)
 	c := demodb.Dial(addr)
@@ -244,7 +244,7 @@ func TestFaultsThatEndTheProcess(t *testing.T) {
 	}
 }
 
-func TestOneProcessADirectory(t *testing.T) {
+func TestOneProcessPerDataDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	cfg := demodb.Config{Dir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)}

@@ -18,7 +18,7 @@ import (
 	"ferryman/model"
 )
 
-// TestMain makes the test binary a demodb, as the ferryman binary is one.
+// TestMain lets the test binary act as a demodb, like the ferryman binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "demodb" {
 		os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestExample tries the worked example as its user would try his own.
+// TestExample checks the example engine as users would check their own.
 func TestExample(t *testing.T) {
 	testflag.Slow(t)
 	hook, err := filepath.Abs("../../configs/exec/demodb")
@@ -138,7 +138,7 @@ func TestExitCodesAndOutput(t *testing.T) {
 	}
 }
 
-func TestTimeKillsTheWholeGroup(t *testing.T) {
+func TestTimeoutKillsProcessGroup(t *testing.T) {
 	t.Parallel()
 	mark := filepath.Join(t.TempDir(), "fifo")
 	// The grandchild holds the pipe's other end open for as long as it lives: the read below ends

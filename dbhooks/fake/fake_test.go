@@ -121,7 +121,7 @@ func TestRestartedPrimaryWaitsForPromotion(t *testing.T) {
 	})
 }
 
-func TestDivergedIsRefusedAndSetAside(t *testing.T) {
+func TestDivergedReplicaIsRefusedAndPreserved(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := fake.NewCluster()
@@ -179,7 +179,7 @@ func TestFaults(t *testing.T) {
 	})
 }
 
-func TestCrashLosesDataWhereTheyAreInMemory(t *testing.T) {
+func TestCrashLosesInMemoryData(t *testing.T) {
 	t.Parallel()
 	for _, volatile := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -190,7 +190,7 @@ func TestCrashLosesDataWhereTheyAreInMemory(t *testing.T) {
 			if err := c.Write("a", "x"); err != nil {
 				t.Fatal(err)
 			}
-			n[1].Stop() // in good order
+			n[1].Stop() // a clean shutdown
 			start(t, n[1], "")
 			n[0].Kill()
 			start(t, n[0], "")
@@ -246,7 +246,7 @@ func TestLostPrimaryIsReplaced(t *testing.T) {
 	})
 }
 
-func TestOperationKeepsToItsProcess(t *testing.T) {
+func TestOperationIsBoundToOneProcess(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name string

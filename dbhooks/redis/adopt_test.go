@@ -18,7 +18,7 @@ import (
 	"ferryman/model"
 )
 
-// byHand is where a server is to be, and the command with which its user runs it there.
+// byHand returns a server's configuration and the command with which a user would start it.
 func byHand(t *testing.T, program string) (cfg dbhooks.Config, command []string) {
 	t.Helper()
 	cfg = dbhooks.Config{Address: port.Free(), Dir: t.TempDir(), Program: program}
@@ -29,8 +29,8 @@ func byHand(t *testing.T, program string) (cfg dbhooks.Config, command []string)
 	return cfg, []string{program, "--bind", host, "--port", number}
 }
 
-// run starts a server of any command and waits for it. It is ended by the function that is
-// returned, or by the test's end.
+// run starts a server with any command and waits until it is up. The returned function or the
+// test's cleanup stops it.
 func run(t *testing.T, e dbhooks.Engine, dir string, command ...string) (stop func()) {
 	t.Helper()
 	cmd := exec.Command(command[0], command[1:]...)
@@ -44,7 +44,7 @@ func run(t *testing.T, e dbhooks.Engine, dir string, command ...string) (stop fu
 			ended = true
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			defer cancel()
-			_, _ = e.Do(ctx, model.OpCheckpoint, model.Args{}) // where the agent is let in
+			_, _ = e.Do(ctx, model.OpCheckpoint, model.Args{}) // if the agent can authenticate
 			_ = cmd.Process.Signal(syscall.SIGTERM)
 			_ = cmd.Wait()
 		}
@@ -62,16 +62,15 @@ func run(t *testing.T, e dbhooks.Engine, dir string, command ...string) (stop fu
 	return stop
 }
 
-// A Redis that holds keys since before there was an agent is a database: nothing is made in its
-// place, and it can be promoted. Its keys survive that, and the starts that follow. The agent
-// starts one only once it is adopted.
-func TestDataFromBeforeAreAdopted(t *testing.T) {
+// A Redis with keys that predate the agent is not reinitialized and can be promoted. Its keys
+// survive the promotion and later restarts. The agent starts it only after adoption.
+func TestExistingDataIsAdopted(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	for _, tt := range []struct {
 		name string
 		own  []string // of the user's configuration
-		live bool     // it is adopted as it runs; else while it is down, and started for that
+		live bool     // adopted while running, rather than while stopped
 	}{
 		{"as it runs", nil, true},
 		{"with a snapshot", nil, false},
@@ -141,8 +140,8 @@ func TestDataFromBeforeAreAdopted(t *testing.T) {
 	}
 }
 
-// Whatever a start would load is a database, wherever its user keeps it.
-func TestWhatIsADatabase(t *testing.T) {
+// Any data that a start would load counts as a database, wherever it is stored.
+func TestExistingDataIsDetected(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	for _, tt := range []struct {
@@ -172,8 +171,7 @@ func TestWhatIsADatabase(t *testing.T) {
 	}
 }
 
-// A server that nobody wrote to leaves a snapshot when it is stopped. That is no database which
-// somebody would have to adopt before it is started.
+// A server that was never written to leaves an empty snapshot, which needs no adoption.
 func TestAnEmptySnapshotIsNoDatabase(t *testing.T) {
 	t.Parallel()
 	program := server(t)
@@ -196,8 +194,8 @@ func TestAnEmptySnapshotIsNoDatabase(t *testing.T) {
 	}
 }
 
-// A log of before Redis 7 is one file. It is loaded, and gone on with.
-func TestALogOfBeforeRedis7IsADatabase(t *testing.T) {
+// The single-file AOF of Redis before version 7 is loaded and continued.
+func TestSingleFileAOFIsAdopted(t *testing.T) {
 	t.Parallel()
 	cfg, _ := byHand(t, server(t))
 	log := "*3\r\n$3\r\nSET\r\n$4\r\nmine\r\n$1\r\n1\r\n"
@@ -218,9 +216,8 @@ func TestALogOfBeforeRedis7IsADatabase(t *testing.T) {
 	}
 }
 
-// Data from before are set aside where another's take their place, and half of a copy is no
-// database.
-func TestDataFromBeforeAreSetAside(t *testing.T) {
+// Existing data is preserved before a clone replaces it. A partial clone is not a database.
+func TestExistingDataIsPreservedBeforeClone(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	var engines []*redis.Engine
@@ -262,7 +259,7 @@ func TestDataFromBeforeAreSetAside(t *testing.T) {
 	}
 }
 
-// A server that listened on loopback alone is reached by the others once it is adopted.
+// A server that listened only on loopback is reachable by other nodes after adoption.
 func TestAnAdoptedServerIsReachedByOthers(t *testing.T) {
 	t.Parallel()
 	cfg, command := byHand(t, server(t))
@@ -294,9 +291,9 @@ func put1(t *testing.T, cfg dbhooks.Config) error {
 	return c.Set(t.Context(), "mine", "1", 0).Err()
 }
 
-// Whoever else gives a server orders is named before it is adopted, and so is what it would come up
-// without.
-func TestWhatStandsInTheWayOfAnAdoption(t *testing.T) {
+// Before adoption, other tools that control the server are reported, as is anything that a restart
+// would lose.
+func TestAdoptionBlockersAreReported(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	cfg, command := byHand(t, program)

@@ -36,8 +36,8 @@ func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
 	})
 }
 
-// A full disk has no room for a new marker: a fence is noted in the place of the old one, and can
-// be taken back. Nor does another start with the same configuration need room.
+// On a full disk the marker is overwritten in place, so fence and unfence still work. A restart
+// with the same configuration needs no space either.
 func TestFenceOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 1, func(configs []dbhooks.Config) {
@@ -60,7 +60,7 @@ func TestFenceOnAFullDisk(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		if err := errors.Join(os.WriteFile(marker, known, 0o600), os.WriteFile(config, generated, 0o600)); err != nil { // all that there is room for
+		if err := errors.Join(os.WriteFile(marker, known, 0o600), os.WriteFile(config, generated, 0o600)); err != nil { // no space for more
 			t.Fatal(err)
 		}
 		if err := dbhooks.WriteFile(filepath.Join(cfg.Dir, "more"), []byte("x"), 0o600); !errors.Is(err, syscall.ENOSPC) {
@@ -97,9 +97,8 @@ func TestFenceOnAFullDisk(t *testing.T) {
 	})
 }
 
-// A server that has no room for another connection is fenced over the one that was made before, and
-// goes on answering its readers.
-func TestBound(t *testing.T) {
+// A server at maxclients is fenced over the existing connection and keeps serving reads.
+func TestFenceUsesExistingConnectionAtMaxClients(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 1, func(configs []dbhooks.Config) {
 		ctx, cfg := t.Context(), configs[0]

@@ -24,7 +24,7 @@ import (
 	"ferryman/model"
 )
 
-// certify writes an authority, and a certificate for loopback with its key.
+// certify writes a CA certificate, and a loopback certificate with its key.
 func certify(t *testing.T, dir string) (ca, cert, key string) {
 	t.Helper()
 	must := func(err error) {
@@ -56,11 +56,11 @@ func certify(t *testing.T, dir string) (ca, cert, key string) {
 	return ca, cert, write("node.key", "EC PRIVATE KEY", raw)
 }
 
-// rights are the least that the agent's user needs, as docs/redis/getting-started.md has them.
+// rights are the minimal ACL rules for the agent's user, as in docs/redis/getting-started.md.
 const rights = "+@admin +@connection +info +time"
 
-// A server is reached as its own configuration lets people in.
-func TestWaysToAServer(t *testing.T) {
+// The agent connects in whichever way the server's configuration allows.
+func TestConnectionAndAuthenticationMethods(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	for _, tt := range []struct {
@@ -102,8 +102,8 @@ func TestWaysToAServer(t *testing.T) {
 	}
 }
 
-// Whoever is refused hears what to do.
-func TestRefusalsSayWhatToDo(t *testing.T) {
+// Errors for refused connections suggest a fix.
+func TestConnectionErrorsSuggestFix(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	cfg, command := byHand(t, program)
@@ -125,7 +125,7 @@ func TestRefusalsSayWhatToDo(t *testing.T) {
 	}
 }
 
-// received is how many connections a server has ever had, and this one.
+// received returns the server's total number of connections, including this one.
 func received(t *testing.T, c *goredis.Client) string {
 	t.Helper()
 	text, err := c.Info(t.Context(), "stats").Result()
@@ -137,8 +137,8 @@ func received(t *testing.T, c *goredis.Client) string {
 	return n
 }
 
-// Looks share a connection, and notice when it is another process that answers.
-func TestLooksKeepTheirConnection(t *testing.T) {
+// Status queries share a connection and notice when the server process has changed.
+func TestStatusReusesConnection(t *testing.T) {
 	t.Parallel()
 	cfg, command := byHand(t, server(t))
 	e := redis.New(cfg)
@@ -168,8 +168,8 @@ func TestLooksKeepTheirConnection(t *testing.T) {
 	}
 }
 
-// A server whose clients use up all its connections lives, and is the primary that it was.
-func TestAServerThatIsFullIsNotDead(t *testing.T) {
+// A server at maxclients is still reported as a running primary.
+func TestServerAtMaxClientsIsAlive(t *testing.T) {
 	t.Parallel()
 	cfg, command := byHand(t, server(t))
 	e := redis.New(cfg)
@@ -197,7 +197,7 @@ func TestAServerThatIsFullIsNotDead(t *testing.T) {
 	look("full, to an agent that comes up", fresh, false)
 }
 
-// fill connects clients until a server lets in no more.
+// fill connects clients until the server refuses more.
 func fill(t *testing.T, cfg dbhooks.Config) {
 	t.Helper()
 	for range 100 {

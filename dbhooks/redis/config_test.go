@@ -15,9 +15,9 @@ import (
 	"ferryman/model"
 )
 
-// TestParametersAreTried: what a server would not start with is refused before it has to, whether
-// it runs or not.
-func TestParametersAreTried(t *testing.T) {
+// Parameters that would prevent a start are rejected in advance, whether or not the server is
+// running.
+func TestInvalidParametersAreRejectedInAdvance(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	for name, test := range map[string]struct {
@@ -40,9 +40,9 @@ func TestParametersAreTried(t *testing.T) {
 	}
 }
 
-// TestAProgramThatEndsAtOnce speaks against its release and against no configuration: the canary
-// shows it, the nodes go back, and the release is in quarantine.
-func TestAProgramThatEndsAtOnce(t *testing.T) {
+// A binary that exits immediately is the release's fault, not the configuration's. The canary then
+// fails, and the release is rolled back and quarantined.
+func TestCrashingBinaryIsNotBlamedOnConfiguration(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"without a word":    "#!/bin/sh\nexit 1\n",
@@ -62,7 +62,7 @@ func TestAProgramThatEndsAtOnce(t *testing.T) {
 	}
 }
 
-// ownFile writes a redis.conf, and returns the engine of a server that is to run with it.
+// ownFile writes a redis.conf and returns an engine that uses it.
 func withOwnFile(t *testing.T, cfg dbhooks.Config, text string) (*redis.Engine, dbhooks.Config) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "redis.conf")
@@ -77,7 +77,7 @@ func withOwnFile(t *testing.T, cfg dbhooks.Config, text string) (*redis.Engine, 
 	return redis.New(cfg), cfg
 }
 
-// debian is what the distribution's file says.
+// debian is the content of Debian's redis.conf.
 const debian = `bind 127.0.0.1 -::1
 protected-mode yes
 port 6379
@@ -113,7 +113,7 @@ client-output-buffer-limit replica 256mb 64mb 60
 client-output-buffer-limit pubsub 32mb 8mb 60
 `
 
-// module builds the least that a server takes for one.
+// module builds a minimal Redis module.
 func module(t *testing.T) string {
 	t.Helper()
 	const source = `
@@ -137,7 +137,7 @@ int RedisModule_OnLoad(void **ctx, void **argv, int argc) {
 	return path
 }
 
-func TestTheHostsOwnFile(t *testing.T) {
+func TestUserConfigFile(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	acl := filepath.Join(t.TempDir(), "users.acl")
@@ -154,7 +154,7 @@ func TestTheHostsOwnFile(t *testing.T) {
 	for name, test := range map[string]struct {
 		text               string
 		username, password string
-		changes            []string // of each, a part; in their order
+		changes            []string // substrings, in order
 		runs               map[string]string
 		refused            string
 	}{
@@ -178,8 +178,8 @@ func TestTheHostsOwnFile(t *testing.T) {
 		"unix socket":           {text: "unixsocket " + filepath.Join(t.TempDir(), "s") + "\nunixsocketperm 700\n"},
 		"every address":         {text: "bind * -::*\n"},
 
-		// Redis forgets requirepass where it has a file of users, and lets everybody in as default
-		// where that names none.
+		// With an ACL file Redis ignores requirepass, and the default user needs no password unless
+		// the file defines it.
 		"a file without default":               {text: "requirepass secret\naclfile " + users("user app on >app ~app:* +@read") + "\n", password: "secret", refused: "does not define the user default"},
 		"a file without default, and a user":   {text: "aclfile " + users("user agent on >secret ~* &* +@all") + "\n", username: "agent", password: "secret", refused: "does not define the user default"},
 		"a file with default":                  {text: "aclfile " + users("user default on >secret ~* &* +@all") + "\n", password: "secret"},
@@ -227,8 +227,8 @@ func TestTheHostsOwnFile(t *testing.T) {
 	}
 }
 
-// An idle primary pings its replicas before they give it up.
-func TestReplicasOfAShortPatienceStay(t *testing.T) {
+// An idle primary pings its replicas before they time out.
+func TestReplicasWithShortTimeoutStayConnected(t *testing.T) {
 	t.Parallel()
 	e, cfg := withOwnFile(t, dbhooks.Config{Program: server(t)}, "repl-timeout 6\nrepl-ping-replica-period 2\n")
 	conformance.WithProcess(t, e, cfg, func() {
@@ -253,9 +253,8 @@ func TestReplicasOfAShortPatienceStay(t *testing.T) {
 	})
 }
 
-// A server that is too old is refused by its version, and not by the first line that it does not
-// know.
-func TestAnOldServerIsNamed(t *testing.T) {
+// The error for an outdated server names its version, not the first unknown directive.
+func TestUnsupportedVersionIsReported(t *testing.T) {
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "redis-server")
 	const old = `#!/bin/sh
@@ -277,8 +276,9 @@ exit 1
 	}
 }
 
-// What a parameter would do to the way in is refused before any server has it.
-func TestParametersThatWouldLockOutOrOpenUp(t *testing.T) {
+// Parameters that would lock the agent out or disable authentication are rejected before they are
+// applied.
+func TestParametersThatChangeAccessAreRejected(t *testing.T) {
 	t.Parallel()
 	acl := filepath.Join(t.TempDir(), "users.acl")
 	if err := os.WriteFile(acl, []byte("user app on >app ~app:* +@read\n"), 0o600); err != nil {

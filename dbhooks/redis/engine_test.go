@@ -19,7 +19,7 @@ import (
 	"ferryman/model"
 )
 
-// server is the program to try with, from REDIS_SERVER or PATH.
+// server returns the Redis binary to test, from REDIS_SERVER or PATH.
 func server(t *testing.T) string {
 	t.Helper()
 	if os.Getenv("FERRYMAN_REAL_SERVERS") == "" && os.Getenv("REDIS_SERVER") == "" {
@@ -48,7 +48,7 @@ func put(ctx context.Context, cfg dbhooks.Config, key, value string) error {
 func putInto(ctx context.Context, cfg dbhooks.Config, database int, key, value string) error {
 	c := client(cfg)
 	defer c.Close()
-	conn := c.Conn() // WAIT speaks of the writes of its own connection
+	conn := c.Conn() // WAIT covers only its own connection's writes
 	defer conn.Close()
 	if err := conn.Select(ctx, database).Err(); err != nil {
 		return err
@@ -93,8 +93,8 @@ func suite(program string) conformance.Suite {
 	}
 }
 
-// noFullCopies: a planned switchover costs a partial resynchronisation. The two full copies are the
-// clones of the beginning.
+// noFullCopies checks that planned switchovers need only partial resyncs. The two full resyncs are
+// the initial clones.
 func noFullCopies(t *testing.T, configs []dbhooks.Config) {
 	t.Helper()
 	for i, cfg := range configs {
@@ -117,7 +117,7 @@ func TestConformance(t *testing.T) {
 	conformance.Run(t, suite(server(t)))
 }
 
-// unpacked is the home of a release that scripts/redis-releases made.
+// unpacked returns the directory of a release built by scripts/redis-releases.
 func unpacked(t *testing.T, version string) string {
 	t.Helper()
 	dir := os.Getenv("REDIS_RELEASES")
@@ -156,7 +156,7 @@ func TestUpgradesAcrossReleases(t *testing.T) {
 	}
 }
 
-func TestFenceDuringAPromotionStands(t *testing.T) {
+func TestFenceDuringPromotionIsNotUndone(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 2, func(configs []dbhooks.Config) {
 		e := redis.New(configs[0])
@@ -226,9 +226,9 @@ func TestWriterFindsThePrimary(t *testing.T) {
 	})
 }
 
-// Clients look for the primary when they connect. One that has stepped down sends them away, as a
-// Sentinel would have it do: who stays is refused for ever.
-func TestClientsOfAnOldPrimaryAreSentAway(t *testing.T) {
+// A demoted primary disconnects its clients, as under Sentinel. Clients look up the primary only
+// when they connect, so their writes would otherwise fail forever.
+func TestDemotedPrimaryDisconnectsClients(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 2, func(configs []dbhooks.Config) {
 		ctx := t.Context()

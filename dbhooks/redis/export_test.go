@@ -12,8 +12,8 @@ import (
 // WaitForReplica is how the writer waits, for the suite's own client.
 var WaitForReplica = waitForReplica
 
-// AcceptWritesAfterFence is the end of a promotion whose instance was fenced, by somebody else,
-// since the operation read the marker.
+// AcceptWritesAfterFence finishes a promotion whose instance was fenced by another process after
+// the operation read the marker.
 func AcceptWritesAfterFence(ctx context.Context, e *Engine) error {
 	db, err := e.server.Dial(ctx)
 	if err != nil {
@@ -33,7 +33,7 @@ func AcceptWritesAfterFence(ctx context.Context, e *Engine) error {
 	return db.AcceptWrites(ctx)
 }
 
-// Renew makes the connection of the looks one that is due to be made anew.
+// Renew makes the next status query reconnect.
 func Renew(e *Engine) {
 	c := e.server.ShareConnection(context.Background())
 	defer c.Close()

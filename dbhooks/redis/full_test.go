@@ -17,9 +17,9 @@ import (
 	"ferryman/model"
 )
 
-// A primary without a log has its data on disk once it is stopped. Where there is no room for them
-// it is not stopped, and says what to do; a cache, which saves nothing, is.
-func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
+// A primary without an AOF saves its data when it stops. On a full disk the stop is refused with
+// advice. A cache, which saves nothing, is stopped.
+func TestFullDiskBlocksStopWithoutAOF(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	for name, tt := range map[string]struct {

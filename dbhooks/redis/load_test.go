@@ -9,9 +9,8 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
-// An instance that still loads does not say what it holds: whoever chooses a primary waits for
-// that, and does not try to promote it.
-func TestWhatIsLoadedIsToldOnceItIs(t *testing.T) {
+// An instance that is loading reports no position, so the planner waits instead of promoting it.
+func TestPositionIsReportedOnlyAfterLoading(t *testing.T) {
 	t.Parallel()
 	cfg, command := byHand(t, server(t))
 	e := redis.New(cfg)

@@ -15,10 +15,9 @@ import (
 	"ferryman/model"
 )
 
-// A replica that comes up from its log is told to follow while it still loads. What it holds is
-// known afterwards: until then an old snapshot beside the log must not make it look as if it had
-// data of its own, which would be set aside and copied for nothing.
-func TestFollowWaitsForWhatIsLoaded(t *testing.T) {
+// A replica is told to follow while it is loading its AOF. An old snapshot next to the AOF must not
+// make it look diverged, which would cause a needless full resync.
+func TestFollowWaitsUntilDataIsLoaded(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 2, func(configs []dbhooks.Config) {
 		primary, replica := configs[0], configs[1]
@@ -48,7 +47,7 @@ func TestFollowWaitsForWhatIsLoaded(t *testing.T) {
 		}
 		until("a whole log", func(in model.Instance) bool { return in.Streaming && in.Work == nil && in.Unsaved == "" })
 		c := client(replica)
-		_ = c.ShutdownNoSave(t.Context()).Err() // says nothing where it did
+		_ = c.ShutdownNoSave(t.Context()).Err() // no reply on success
 		c.Close()
 		until("its end", func(in model.Instance) bool { return !in.Running })
 		old := "REDIS0010\xfa\x05ctime\xc2\x00\x00\x00\x40\xfa\x0erepl-stream-db\xc0\x00\xfa\x07repl-id\x28" + strings.Repeat("a", 40) + "\xfa\x0brepl-offset\xc1\x39\x30\xff"

@@ -21,14 +21,14 @@ import (
 	"ferryman/model"
 )
 
-// TestThePasswordIsChanged follows docs/redis/getting-started.md, "Rotate the password", exactly,
+// TestPasswordRotationUnderLoad follows docs/redis/getting-started.md, "Rotate the password", exactly,
 // while a client writes: no write fails, and afterwards only the new password is let in, by
 // replicas and after a restart too.
-func TestThePasswordIsChanged(t *testing.T) {
+func TestPasswordRotationUnderLoad(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	const old, next = "the old one", `"new" \ # one`
-	var password atomic.Value // of clients and agents
+	var password atomic.Value // used by clients and agents
 	password.Store(old)
 	s := suite(program)
 	s.New = func(cfg dbhooks.Config) dbhooks.Engine {
@@ -56,7 +56,7 @@ func TestThePasswordIsChanged(t *testing.T) {
 		go func() {
 			defer close(done)
 			for ctx.Err() == nil && failed == nil {
-				c := open(configs[0], password.Load().(string)) // a new connection for each, as the password counts only then
+				c := open(configs[0], password.Load().(string)) // reconnect, to authenticate each time
 				if failed = c.Incr(context.WithoutCancel(ctx), "writes").Err(); failed == nil {
 					wrote.Add(1)
 				}
@@ -66,7 +66,7 @@ func TestThePasswordIsChanged(t *testing.T) {
 
 		each(old, "ACL", "SETUSER", "default", ">"+next)
 		each(old, "CONFIG", "SET", "masterauth", next)
-		password.Store(next)                             // the files of the agents, which are restarted, and the clients
+		password.Store(next)                             // for agents and clients
 		for now := wrote.Load(); wrote.Load() < now+2; { // until the client has it
 			select {
 			case <-done:
@@ -85,7 +85,7 @@ func TestThePasswordIsChanged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Links that were made by the old password are made anew, by the new one.
+		// Force the replication links to reconnect with the new password.
 		each(next, "CLIENT", "KILL", "TYPE", "replica")
 		for i, cfg := range configs {
 			if err := open(cfg, old).Ping(t.Context()).Err(); err == nil || !strings.HasPrefix(err.Error(), "WRONGPASS") {
@@ -110,9 +110,9 @@ func TestThePasswordIsChanged(t *testing.T) {
 	})
 }
 
-// TestAPasswordInTheHostsOwnFiles follows the same page where the agent's user is in a file of the
-// host: a database that restarts half-way, or later, lets its agent in.
-func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
+// Follows the same procedure with the agent's user defined in a file on the host. The agent can log
+// in to a server that restarts during or after the rotation.
+func TestPasswordRotationInUserConfigFiles(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	page, err := os.ReadFile("../../docs/redis/getting-started.md")
@@ -141,7 +141,7 @@ func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 			text, path := strings.Join(lines, "\n")+"\n", ""
 			if test.file {
 				path = filepath.Join(t.TempDir(), "users.acl")
-				// A file of users knows no quotes: Redis itself writes a hash, which has no blanks.
+				// An ACL file has no quoting. Redis itself writes a hash, which contains no spaces.
 				text = strings.Replace(text, `">the old one"`, fmt.Sprintf("#%x", sha256.Sum256([]byte(old))), 1)
 				if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 					t.Fatal(err)
@@ -204,7 +204,7 @@ func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 			keep(old, was, was+" "+is)
 			do(old, "CONFIG SET masterauth NEW")
 			stop()
-			stop = start(old) // one that restarts by itself
+			stop = start(old) // an unplanned restart
 			if test.user == "" {
 				do(next, "CONFIG SET requirepass NEW")
 			} else {

@@ -31,7 +31,7 @@ func (b blind) Status(ctx context.Context) (model.Instance, error) {
 	return in, err
 }
 
-// The demodb plants the other bugs; it has one set of keys.
+// The other bugs are planted in demodb, which has only one keyspace.
 func TestSuiteFindsABlindEngine(t *testing.T) {
 	t.Parallel()
 	server(t)

@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-// What a server is run with unless somebody says otherwise.
+// Checks the default settings of a server.
 func TestPresets(t *testing.T) {
 	t.Parallel()
 	program := server(t)
@@ -49,7 +49,7 @@ func TestPresets(t *testing.T) {
 					}
 				}
 				check("from its start on")
-				// An older agent started it, or a person did.
+				// Simulate a server started by an older agent or by an operator.
 				for name, value := range map[string]string{backlog: "1mb", ignore: "no"} {
 					if err := c.ConfigSet(t.Context(), name, value).Err(); err != nil {
 						t.Fatal(err)
@@ -64,8 +64,8 @@ func TestPresets(t *testing.T) {
 	}
 }
 
-// A replica that was away while more was written than Redis keeps by itself goes on where it was.
-func TestARestartCostsNoFullCopy(t *testing.T) {
+// A replica that missed more writes than Redis's default backlog holds still resyncs partially.
+func TestRestartNeedsNoFullResync(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	conformance.WithCluster(t, suite(program), 2, func(configs []dbhooks.Config) {
@@ -91,11 +91,11 @@ func TestARestartCostsNoFullCopy(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Do(ctx, "replicaof", host, number).Err(); err != nil { // nobody is there, as after a start
+		if err := c.Do(ctx, "replicaof", host, number).Err(); err != nil { // no primary listens there, as after a start
 			t.Fatal(err)
 		}
 		value := strings.Repeat("x", 1<<20)
-		for range 12 { // more than Valkey keeps by itself, too
+		for range 12 { // also exceeds Valkey's default backlog
 			if err := primary.Set(ctx, "key", value, 0).Err(); err != nil {
 				t.Fatal(err)
 			}

@@ -19,8 +19,8 @@ import (
 	"ferryman/model"
 )
 
-// sparing is the server as a program that outlives what the kernel sends to those whose files may
-// not grow: by such a limit the disk is full to one process.
+// sparing wraps the server so that it ignores SIGXFSZ. A file size limit then simulates a full disk
+// for that process.
 func sparing(t *testing.T) (program string) {
 	t.Helper()
 	program = filepath.Join(t.TempDir(), "redis-server")
@@ -38,8 +38,8 @@ func limitFiles(t *testing.T, pid int, length uint64) {
 	}
 }
 
-// A replica whose disk is full goes on with what its primary sends, also where its server was told
-// to end then, and says that it cannot keep it.
+// A replica with a full disk keeps replicating, even if it was configured to exit, and reports that
+// it cannot persist.
 func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(sparing(t)), 2, func(configs []dbhooks.Config) {
@@ -73,7 +73,7 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 		if now.Healthy || now.Reason == "" || !now.Streaming {
 			t.Errorf("got %+v, want it streaming, and not healthy for a reason", now)
 		}
-		for range 10 { // each was the end of it
+		for range 10 { // each of these used to crash it
 			if now = until("it goes on", func(in model.Instance) bool { return in.Position > now.Position }); now.PID != was.PID {
 				t.Fatalf("it is process %d, and was %d", now.PID, was.PID)
 			}
@@ -81,7 +81,7 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 		limitFiles(t, was.PID, unix.RLIM_INFINITY)
 		until("it is well again", func(in model.Instance) bool { return in.Healthy && in.Refuses == "" })
 
-		// What it cannot write does not fill its memory.
+		// Unwritten data must not fill its memory.
 		limitFiles(t, was.PID, 1)
 		value := strings.Repeat("x", 8<<20)
 		for range 10 {
@@ -90,7 +90,7 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 			}
 		}
 		until("it says that its memory fills", func(in model.Instance) bool { return in.Unsaved != "" && in.Work == nil })
-		if _, err := e.Do(ctx, model.OpConfigure, model.Args{}); err != nil { // as the plan has it do then
+		if _, err := e.Do(ctx, model.OpConfigure, model.Args{}); err != nil { // as the planner would
 			t.Fatal(err)
 		}
 		text, err := c.Info(ctx, "persistence").Result()
@@ -104,10 +104,9 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 	})
 }
 
-// A primary whose first log of commands has no room says that what it takes is not on disk, and is
-// not made ready for a stop that would lose it. It goes on taking writes, and ends well once there
-// is room.
-func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
+// A primary that has no space for its first AOF reports unpersisted data and refuses a stop that
+// would lose it. It keeps accepting writes, and stops cleanly once space is available.
+func TestPrimaryWithUnpersistedDataIsNotStopped(t *testing.T) {
 	t.Parallel()
 	cfg, command := byHand(t, server(t))
 	e := redis.New(cfg)
@@ -135,7 +134,7 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// No file of this process may grow beyond some kilobytes: to it the disk is full.
+	// A file size limit of a few kilobytes simulates a full disk.
 	cmd := exec.Command("sh", append([]string{"-c", `trap "" XFSZ; ulimit -S -f 64; exec "$@"`, "sh"}, own.Exec...)...)
 	cmd.Dir = own.Dir
 	if err := cmd.Start(); err != nil {
@@ -205,9 +204,9 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 	}
 }
 
-// A server whose disk is full answers each PING with that: it lives, lets its clients in, and is
-// fenced like any other.
-func TestAFullDiskIsNoReasonToBeTakenForDead(t *testing.T) {
+// A server with a full disk answers PING with an error, but is alive, accepts clients, and can be
+// fenced.
+func TestServerWithFullDiskIsAlive(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(sparing(t)), 1, func(configs []dbhooks.Config) {
 		ctx, e, c := timeout(t), redis.New(configs[0]), client(configs[0])
@@ -224,7 +223,7 @@ func TestAFullDiskIsNoReasonToBeTakenForDead(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		redis.Renew(e) // the next look connects anew
+		redis.Renew(e) // the next status query reconnects
 		in, err = e.Status(ctx)
 		if err != nil || !in.Running || !in.Writable || in.Refuses == "" || !strings.Contains(in.Reason, in.Refuses) {
 			t.Errorf("got %+v, %v; want it running, and that its disk is full for the reason", in, err)

@@ -12,8 +12,8 @@ import (
 	"ferryman/model"
 )
 
-// What a start loads is the newer of what is on disk, whoever wrote it, and whatever the parameters
-// say by then.
+// A start loads the newer of the snapshot and the AOF, whichever process wrote them and whatever
+// the current parameters are.
 func TestAStartLoadsTheNewerData(t *testing.T) {
 	t.Parallel()
 	program := server(t)
@@ -103,7 +103,7 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 		e := redis.New(cfg)
 		stop := run(t, e, cfg.Dir, append(command, "--appendonly", "yes", "--appendfsync", "always")...)
 		do(t, cfg, []any{"set", "mine", "old"}, []any{"save"})
-		time.Sleep(1100 * time.Millisecond) // a snapshot says in seconds when it was made
+		time.Sleep(1100 * time.Millisecond) // snapshot timestamps are in seconds
 		do(t, cfg, []any{"set", "mine", "new"}, []any{"config", "set", "shutdown-on-sigterm", "nosave"})
 		stop()
 		if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: map[string]string{"appendonly": "no"}}); err != nil {

@@ -20,9 +20,9 @@ import (
 	"ferryman/model"
 )
 
-// Where a redis.conf has TLS for clients and replicas, and no other port, switchovers there and
-// back keep every write and every replica.
-func TestSwitchoversByTLS(t *testing.T) {
+// With TLS-only ports for clients and replicas, switchovers in both directions keep every write and
+// every replica.
+func TestSwitchoverOverTLS(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	ca, cert, key := certify(t, t.TempDir())

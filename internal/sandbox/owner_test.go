@@ -8,9 +8,8 @@ import (
 	"testing"
 )
 
-// TestSweepEndsOnlyWhatLostItsProcess looks at directories alone; who is killed
-// with its processes is for strike.
-func TestSweepEndsOnlyWhatLostItsProcess(t *testing.T) {
+// Checks only directories. Killing a sandbox's processes is tested elsewhere.
+func TestSweepRemovesOnlyOrphanedSandboxes(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	stageIn := func(name string) *Cluster {

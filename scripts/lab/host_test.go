@@ -18,7 +18,7 @@ type oneHost struct {
 	out bytes.Buffer
 }
 
-// startHost has a host begin with lines of a shell. What stands in packages it sees in
+// startHost starts a host that runs a shell script. The directory packages is visible as
 // /lab/packages.
 func startHost(t *testing.T, lines, packages string) *oneHost {
 	t.Helper()
@@ -57,10 +57,10 @@ func (h *oneHost) ends(t *testing.T) {
 
 const unitBegins = "systemd-run --quiet --unit=same sleep infinity\ntouch /lab/begun\n"
 
-// Two hosts for a program each are two: what one does to a unit is nothing to the other's of that
-// name. Nothing is left of either.
-func TestHostsOfOneProgram(t *testing.T) {
-	newLab(t) // or it is skipped
+// Units of the same name on two single-program hosts are independent, and both hosts are cleaned
+// up.
+func TestSingleProgramHostsAreIsolated(t *testing.T) {
+	newLab(t) // skips the test if labs are unavailable
 	packages := t.TempDir()
 	a := startHost(t, unitBegins+`id=$(systemctl show --value --property=MainPID same)
 		until [ -e /lab/packages/look ]; do sleep 0.05; done
@@ -79,8 +79,8 @@ func TestHostsOfOneProgram(t *testing.T) {
 	b.nothingLeft(t, nil)
 }
 
-// A host ends with its script, however that does; the next one sweeps.
-func TestHostOfOneProgramThatIsInterrupted(t *testing.T) {
+// A host stops with its script, however the script exits. The next host removes the leftovers.
+func TestInterruptedSingleProgramHostIsCleanedUp(t *testing.T) {
 	newLab(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		h := startHost(t, unitBegins+"exec sleep 120", t.TempDir())
@@ -98,7 +98,7 @@ func TestHostOfOneProgramThatIsInterrupted(t *testing.T) {
 		startHost(t, "true", t.TempDir()).ends(t)
 		if signal == syscall.SIGKILL {
 			left, _ := filepath.Glob(h.temp + "/*")
-			for _, dir := range left { // nobody else may know whether it is still needed
+			for _, dir := range left { // other processes cannot know whether it is still needed
 				os.RemoveAll(dir)
 			}
 		}

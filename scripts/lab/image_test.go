@@ -9,9 +9,10 @@ import (
 	"testing"
 )
 
-// No image is made from sources that lack a version which tests need. What they have is asked anew.
+// No image is built if the repositories lack a version that tests need. The package lists are
+// refreshed first.
 func TestImageWithoutAVersion(t *testing.T) {
-	newLab(t) // or it is skipped
+	newLab(t) // skips the test if labs are unavailable
 	dir := t.TempDir()
 	index := filepath.Join(dir, "dists/bookworm/main/binary-amd64")
 	err := errors.Join(os.MkdirAll(index, 0o755), os.MkdirAll(filepath.Join(dir, "lists/partial"), 0o755))

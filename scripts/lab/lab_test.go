@@ -18,7 +18,7 @@ import (
 // lab is one that scripts/lab/lab makes for a test.
 type lab struct {
 	name string
-	temp string // what is temporary of it
+	temp string // its temporary directory
 }
 
 func newLab(t *testing.T) lab {
@@ -27,8 +27,8 @@ func newLab(t *testing.T) lab {
 		t.Skip("boots hosts with systemd, as root; scripts/lab/test runs it")
 	}
 	l := lab{fmt.Sprint("test-", time.Now().UnixNano()), t.TempDir()}
-	// What takes it down waits for the end of its input, which comes with the end of this process,
-	// too: that may have no time for a cleanup.
+	// The teardown process waits for EOF on its input, so it also runs if this process dies before
+	// its cleanup.
 	down := exec.Command("sh", "-c", "cat; exec ./lab down")
 	down.Env, down.Stderr, down.SysProcAttr = l.environment(), os.Stderr, &syscall.SysProcAttr{Setsid: true}
 	input, err := down.StdinPipe()
@@ -101,7 +101,7 @@ func (l lab) listen(t *testing.T, host string) {
 	})
 }
 
-// reaches tells whether one host gets an answer from another.
+// reaches reports whether one host gets a reply from another.
 func (l lab) reaches(from, to string) bool {
 	_, err := l.try("exec", from, "timeout", "0.5", "bash", "-c", "exec 3<>/dev/tcp/"+to+"/7000 && echo word >&3 && read -r word <&3 && [ $word = word ]")
 	return err == nil
@@ -120,7 +120,7 @@ func (l lab) reach(t *testing.T, from, to string, want bool) {
 	t.Errorf("%s reaches %s: got %v, want %v", from, to, !want, want)
 }
 
-// heard is how many packets a host had.
+// heard returns the number of packets that a host has received.
 func (l lab) heard(t *testing.T, host string) int {
 	t.Helper()
 	return l.number(t, "exec", host, "awk", "/eth0/ { print $3 }", "/proc/net/dev")
@@ -214,7 +214,7 @@ func (l lab) cuts(t *testing.T) {
 		t.Error("n1 does not hear n2, and only the other way is cut")
 	}
 	l.reach(t, "n1", "n2", false)
-	if n := l.heard(t, "n2") - n2; n > 4 { // it asks who is where
+	if n := l.heard(t, "n2") - n2; n > 4 { // allow for address resolution
 		t.Errorf("n2 hears %d packets of n1, which is cut", n)
 	}
 	healed(2)
@@ -233,7 +233,7 @@ func (l lab) slow(t *testing.T) {
 		l.reach(t, c.from, c.to, true)
 		began := time.Now()
 		l.reach(t, c.from, c.to, true)
-		if took := time.Since(began); took < 4*delay { // there and back for the connection, and again for a word
+		if took := time.Since(began); took < 4*delay { // one round trip to connect and one for the data
 			t.Errorf("%s is slow by %s, and %s had an answer of %s after %s", c.host, delay, c.from, c.to, took)
 		}
 		if got := l.do(t, "exec", c.from, "bash", "-c", "exec 3<>/dev/tcp/"+c.to+"/7000 && { head -c 300000 /dev/zero >&3 & } && head -c 300000 <&3 | wc -c"); got != "300000" {

@@ -16,24 +16,24 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// debian is a host whose package manager does as it is told, and can be in every bad way.
+// debian simulates a host with apt and dpkg, including their failure modes.
 type debian struct {
 	installed map[string]string            // version by name
 	offered   map[string]map[string]string // dependencies by "name=version", as apt-cache shows them
-	later     map[string]map[string]string // is offered once the sources were asked anew
+	later     map[string]map[string]string // offered after the package lists are refreshed
 	cache     map[string]string            // files of apt's cache, by name=version
 	sources   map[string]string            // source packages by name
 	audit     string
-	halves    []string // that only a new unpacking mends
+	halves    []string // half-installed packages that need a reinstall
 	lock      string
 	room      int64
-	loud      bool              // nothing keeps scripts of packages from starting what they like
-	simulates string            // what a simulation prints, in the place of what would happen
-	beside    string            // and what one prints of what only comes along
-	fails     map[string]string // what a program says that fails, by its first words
+	loud      bool              // package scripts may start services
+	simulates string            // overrides the output of a simulation
+	beside    string            // simulation output for accompanying packages
+	fails     map[string]string // error output, by command prefix
 	held      []string
 	ran       []string
-	during    func() // comes in the middle of what changes the host
+	during    func() // called in the middle of a change
 }
 
 func (d *debian) Locked(path string) (string, error) {
@@ -217,7 +217,7 @@ func server(version string) model.Package {
 	return model.Package{Name: "redis-server", Version: version}
 }
 
-// installs counts the transactions that were no simulations.
+// installs counts the transactions, excluding simulations.
 func (d *debian) installs() (n int) {
 	for _, line := range d.ran {
 		if strings.HasPrefix(line, "apt-get install") && !strings.Contains(line, " -s ") {
@@ -243,7 +243,7 @@ func TestAPackageIsStagedSwitchedAndSwitchedBack(t *testing.T) {
 			t.Errorf("kept of %s: got %+v, %v", v, kept, err)
 		}
 	}
-	d.offered = map[string]map[string]string{} // the sources are gone: what is kept is enough
+	d.offered = map[string]map[string]string{} // the repositories are gone; the cache must suffice
 	for i, v := range []string{newer, older, newer} {
 		if err := a.Switch(t.Context(), server(v)); err != nil {
 			t.Fatal(err)
@@ -261,13 +261,13 @@ func TestAPackageIsStagedSwitchedAndSwitchedBack(t *testing.T) {
 	if strings.Contains(strings.Join(d.ran, "\n"), "unauthenticated") {
 		t.Error("apt is told to take what nobody signed")
 	}
-	// Once more there is nothing to do.
+	// A repeated switch does nothing.
 	if err := a.Switch(t.Context(), server(newer)); err != nil || d.installs() != 3 {
 		t.Errorf("switched again: %v, after %d transactions", err, d.installs())
 	}
 }
 
-func TestPackagesOfTheSameSourceGoAlongAndBack(t *testing.T) {
+func TestPackagesOfOneSourceAreSwitchedTogether(t *testing.T) {
 	t.Parallel()
 	d := newDebian()
 	d.sources = map[string]string{"redis-server": "redis", "redis-tools": "redis"}
@@ -292,13 +292,14 @@ func TestPackagesOfTheSameSourceGoAlongAndBack(t *testing.T) {
 	}
 }
 
-// hosts are the reasons below that are the host's or its sources', and none of the release's.
+// hosts lists the failures below that are the fault of the host or its repositories, not of the
+// release.
 var hosts = []string{"a lock", "a broken dpkg", "a broken database", "no room", "sources that do not answer", "a source without the file", "another package that lacks something",
 	"no way back", "a version that nobody offers", "a package that nobody offers", "nobody offers it"}
 
 func unready(err error) bool { return errors.As(err, new(install.NotReady)) }
 
-func TestStagingRefuses(t *testing.T) {
+func TestAptStagingErrors(t *testing.T) {
 	t.Parallel()
 	inst := "Inst redis-server [" + older + "] (" + newer + " Debian)\nInst redis-tools [" + older + "] (" + newer + " Debian)\n"
 	for name, tt := range map[string]struct {
@@ -362,7 +363,7 @@ func TestStagingRefuses(t *testing.T) {
 	}
 }
 
-func TestStagingFindsWhatIsThere(t *testing.T) {
+func TestAptStagingUsesLocalPackages(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change func(*debian)
@@ -404,9 +405,9 @@ func TestStagingFindsWhatIsThere(t *testing.T) {
 	}
 }
 
-// What is kept is looked at again by each staging: also where it is gone from the sources, and
-// against what is in the way by then.
-func TestStagingOfWhatIsKept(t *testing.T) {
+// Every staging rechecks cached packages for new conflicts, even if the repositories no longer
+// offer them.
+func TestAptStagingRechecksCachedPackages(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change func(*debian)
@@ -441,7 +442,7 @@ func TestStagingOfWhatIsKept(t *testing.T) {
 	}
 }
 
-func TestSwitchingRefuses(t *testing.T) {
+func TestAptSwitchErrors(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change func(*testing.T, *debian, install.Manager)
@@ -485,14 +486,14 @@ func TestSwitchingRefuses(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want an error with %q", name, err, tt.want)
 		}
-		if want := name == "a lock"; unready(err) != want { // what is broken now may be so by the package
+		if want := name == "a lock"; unready(err) != want { // other failures may be the package's fault
 			t.Errorf("%s: whether the host is not ready: got %t, want %t", name, !want, want)
 		}
 	}
 }
 
-// A switch that a loss of power cut off is ended by the next.
-func TestASwitchThatWasCutOffIsMended(t *testing.T) {
+// A switch interrupted by a power failure is completed by the next one.
+func TestInterruptedAptSwitchIsRepaired(t *testing.T) {
 	t.Parallel()
 	d := newDebian()
 	a := d.apt(t)
@@ -514,7 +515,7 @@ func TestASwitchThatWasCutOffIsMended(t *testing.T) {
 	}
 }
 
-func TestWhatIsKeptIsPruned(t *testing.T) {
+func TestCachedPackagesArePruned(t *testing.T) {
 	t.Parallel()
 	d := newDebian()
 	a := d.apt(t)

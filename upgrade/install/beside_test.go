@@ -17,7 +17,7 @@ func stagePackage(t *testing.T, s *install.Store, version, name string) install.
 	return in
 }
 
-func TestSelectingWhatIsInstalledBesideNeedsNoInstaller(t *testing.T) {
+func TestSelectingSideBySideVersionNeedsNoInstaller(t *testing.T) {
 	t.Parallel()
 	host := newInstaller()
 	s := open(t, base(t), install.Options{Packages: host})
@@ -37,7 +37,7 @@ func TestSelectingWhatIsInstalledBesideNeedsNoInstaller(t *testing.T) {
 	}
 }
 
-func TestInstallBesideIsRefused(t *testing.T) {
+func TestSideBySideInstallErrors(t *testing.T) {
 	t.Parallel()
 	host := newInstaller()
 	var unfit error

@@ -17,18 +17,18 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// redhat is a host whose rpm and dnf do as they are told. What a package is, its file says: "name
-// version", then what it requires, makes obsolete and has.
+// redhat simulates a host with rpm and dnf. A package file contains "name version", followed by
+// what the package requires, obsoletes and contains.
 type redhat struct {
 	installed map[string][]string          // versions by name
 	offered   map[string]map[string]string // files by name and version
-	brings    []string                     // what dnf finds that an installation takes beside what it is told
-	fails     map[string]string            // what a program says that fails, by its first words
+	brings    []string                     // extra packages that dnf adds to a transaction
+	fails     map[string]string            // error output, by command prefix
 	locks     map[string]string            // processes by the file that they hold
-	answers   string                       // a socket at which somebody listens
+	answers   string                       // a socket that has a listener
 	cache     []string                     // names of dnf's files
 	ran       []string
-	during    func() // comes in the middle of an installation
+	during    func() // called in the middle of an installation
 }
 
 func newRedhat() *redhat {
@@ -78,7 +78,7 @@ func (r *redhat) file(nevr string) (string, error) {
 	return "", errors.New("exit status 1: Unable to find a match: " + nevr)
 }
 
-// says are the words after each of a word's lines.
+// says returns the remaining words of each line that begins with the given word.
 func says(word, content string) (out string) {
 	for line := range strings.Lines(content) {
 		if rest, ok := strings.CutPrefix(line, word+" "); ok {
@@ -213,7 +213,7 @@ func (r *redhat) dnf(t *testing.T) (install.Manager, string) {
 
 func db(version string) model.Package { return model.Package{Name: "db", Version: version} }
 
-func TestRpmsGoForthAndBack(t *testing.T) {
+func TestRpmUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	r := newRedhat()
 	r.installed["db-doc"] = []string{"7-1"}
@@ -237,7 +237,7 @@ func TestRpmsGoForthAndBack(t *testing.T) {
 			t.Errorf("kept of %s: got %v, %v; want %s", version, got, err, want)
 		}
 	}
-	r.offered = nil // the sources are gone
+	r.offered = nil // the repositories are gone
 	for _, version := range []string{"7-2", "7-1", "7-2"} {
 		must(t, m.Switch(t.Context(), db(version)))
 		for _, name := range []string{"db", "db-tools", "db-doc"} {
@@ -281,9 +281,9 @@ func TestRpmsOfOneBuildChangeTogether(t *testing.T) {
 	}
 }
 
-// What stands beside a package, and needs just its version, is known once a new version is staged:
-// the old one may be kept long since.
-func TestTheWayBackHasWhatCameLater(t *testing.T) {
+// Packages that require the exact version are discovered when a new version is staged. The rollback
+// set, cached earlier, must include them too.
+func TestRollbackIncludesPackagesInstalledLater(t *testing.T) {
 	t.Parallel()
 	for name, old := range map[string][]string{"there from the first": {"7-1"}, "installed later": nil} {
 		r := newRedhat()
@@ -292,7 +292,7 @@ func TestTheWayBackHasWhatCameLater(t *testing.T) {
 		r.offer("db-doc", "7-2", "requires db = 7-2")
 		m, _ := r.dnf(t)
 		must(t, m.Stage(t.Context(), db("7-1"), 2))
-		delete(r.offered["db"], "7-1") // kept is kept
+		delete(r.offered["db"], "7-1") // the cached file must suffice
 		r.installed["db-doc"], r.brings = []string{"7-1"}, []string{"db-doc-7-2"}
 		must(t, m.Stage(t.Context(), db("7-2"), 2))
 		for _, version := range []string{"7-2", "7-1"} {
@@ -356,9 +356,9 @@ func TestRpmsAreRefused(t *testing.T) {
 	}
 }
 
-// Until all is on the disk, the package counts as none; and whichever version comes next is
-// installed anew.
-func TestAnRpmThatWasCutOffIsInstalledAnew(t *testing.T) {
+// A package counts as not installed until it is completely on disk. The next switch reinstalls it,
+// whatever the version.
+func TestInterruptedRpmIsReinstalled(t *testing.T) {
 	t.Parallel()
 	for _, next := range []string{"7-1", "7-2"} {
 		r := newRedhat()
@@ -397,7 +397,7 @@ func TestAnRpmThatWasCutOffIsInstalledAnew(t *testing.T) {
 	}
 }
 
-// Of a library a cache can have a build for each architecture.
+// The cache can hold one build of a library per architecture.
 func TestTheCacheHasSeveralArchitectures(t *testing.T) {
 	t.Parallel()
 	for _, right := range []string{"x86_64", "noarch"} {
@@ -418,8 +418,8 @@ func TestTheCacheHasSeveralArchitectures(t *testing.T) {
 	}
 }
 
-// dnf-makecache.timer may ask sources for minutes.
-func TestRpmsAreSwitchedWhileSourcesAreAsked(t *testing.T) {
+// dnf-makecache.timer may refresh metadata for minutes.
+func TestRpmSwitchDuringMetadataRefresh(t *testing.T) {
 	t.Parallel()
 	for lock, switches := range map[string]bool{"metadata_lock.pid": true, "download_lock.pid": true, "rpmdb_lock.pid": false, ".rpm.lock": false} {
 		r := newRedhat()
@@ -435,8 +435,8 @@ func TestRpmsAreSwitchedWhileSourcesAreAsked(t *testing.T) {
 	}
 }
 
-// A unit that is stopped ends its process, and not rpm in the middle.
-func TestWhatHasBegunIsEnded(t *testing.T) {
+// Stopping the unit must not interrupt a running rpm transaction.
+func TestRpmTransactionSurvivesCancellation(t *testing.T) {
 	t.Parallel()
 	ctx, stop := context.WithCancel(t.Context())
 	r := newRedhat()
@@ -462,7 +462,7 @@ func TestWhatHasBegunIsEnded(t *testing.T) {
 	}
 }
 
-func TestAnRpmIsSwitchedWhereNothingAnswers(t *testing.T) {
+func TestRpmSwitchIsRefusedIfSystemdIsReachable(t *testing.T) {
 	t.Parallel()
 	for _, socket := range []string{"/run/systemd/private", "/run/dbus/system_bus_socket"} {
 		r := newRedhat()
@@ -475,7 +475,7 @@ func TestAnRpmIsSwitchedWhereNothingAnswers(t *testing.T) {
 	}
 }
 
-func TestHoldingKeepsWhatAPersonWrote(t *testing.T) {
+func TestHoldKeepsOperatorExclusions(t *testing.T) {
 	t.Parallel()
 	for before, want := range map[string]string{
 		"":                                     "[main]\nexcludepkgs=db tools\n",
@@ -497,7 +497,7 @@ func TestHoldingKeepsWhatAPersonWrote(t *testing.T) {
 	}
 }
 
-// Where dpkg has installed something packages are apt's, whatever else there is.
+// If dpkg has installed anything, apt is used, whatever other package managers exist.
 func TestTheHostsPackageManagerIsFound(t *testing.T) {
 	t.Parallel()
 	for there, want := range map[string]string{

@@ -11,7 +11,7 @@ import (
 	"ferryman/internal/host/atomicfile"
 )
 
-// Hasten makes the waits of downloads short.
+// Hasten shortens the download delays.
 func (s *Store) Hasten(backOff, stallAfter time.Duration) {
 	s.backOff, s.stallAfter = backOff, stallAfter
 }
@@ -24,12 +24,12 @@ func (s *Store) SetDiskFull(full bool) {
 	}
 }
 
-// Unpack is unpack with as much room as it likes.
+// Unpack calls unpack with unlimited disk space.
 func Unpack(ctx context.Context, r io.Reader, dir string, l Limits) error {
 	return unpack(ctx, r, dir, l.orDefault(), math.MaxInt64)
 }
 
-// UnpackInto is unpack with little room.
+// UnpackInto calls unpack with limited disk space.
 func UnpackInto(ctx context.Context, r io.Reader, dir string, room int64) error {
 	return unpack(ctx, r, dir, Limits{}.orDefault(), room)
 }
@@ -39,5 +39,5 @@ func Untar(ctx context.Context, r io.Reader, dir string, l Limits) error {
 	return untar(ctx, r, dir, l.orDefault(), math.MaxInt64)
 }
 
-// Holding is holding.
+// Holding exports withExclusions.
 var Holding = withExclusions

@@ -25,7 +25,7 @@ type flaky struct {
 	raw   []byte
 	etag  string
 	cut   int
-	plain bool // knows no ranges
+	plain bool // does not support range requests
 	asked []string
 }
 
@@ -81,7 +81,7 @@ func bulky(t *testing.T) []byte {
 	return gz(t, tarOf(t, file("content", string(content))))
 }
 
-func TestResume(t *testing.T) {
+func TestDownloadResumes(t *testing.T) {
 	t.Parallel()
 	raw := bulky(t)
 	for _, tt := range []struct {
@@ -93,7 +93,7 @@ func TestResume(t *testing.T) {
 		{"in one piece", &flaky{etag: `"1"`, cut: 1 << 20}, []string{""}, ""},
 		{"in pieces", &flaky{etag: `"1"`, cut: 30_000}, []string{"", "bytes=30000-", "bytes=60000-"}, ""},
 		{"without ranges", &flaky{etag: `"1"`, cut: 30_000, plain: true}, []string{"", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-"}, "download failed after"},
-		// What the server does not vouch for is not gone on with.
+		// A download is not resumed without a validator from the server.
 		{"without an ETag", &flaky{cut: 30_000}, []string{"", "", "", "", ""}, "download failed after"},
 		{"with a weak ETag", &flaky{etag: `W/"1"`, cut: 30_000}, []string{"", "", "", "", ""}, "download failed after"},
 	} {
@@ -121,9 +121,8 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestResumeByNextAgent: what one agent fetched, the next goes on with; what changed meanwhile it
-// fetches anew.
-func TestResumeByNextAgent(t *testing.T) {
+// The next agent resumes a partial download, or restarts it if the file has changed.
+func TestDownloadResumesAfterAgentRestart(t *testing.T) {
 	t.Parallel()
 	raw := bulky(t)
 	for _, tt := range []struct {
@@ -189,8 +188,8 @@ type transport func(*http.Request) (*http.Response, error)
 
 func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestNeverAByteMore: a server that never ends is read no further than the size in the document.
-func TestNeverAByteMore(t *testing.T) {
+// An endless response is read only up to the size in the desired state.
+func TestDownloadStopsAtDeclaredSize(t *testing.T) {
 	t.Parallel()
 	want := bytes.Repeat([]byte("x"), 1000)
 	read := 0
@@ -278,7 +277,7 @@ func TestStalledConnection(t *testing.T) {
 			w.Header().Set("Content-Length", fmt.Sprint(len(raw)))
 			_, _ = w.Write(raw[:20])
 			_ = http.NewResponseController(w).Flush()
-			<-r.Context().Done() // and says nothing more
+			<-r.Context().Done() // stall
 			return
 		}
 		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(raw))
@@ -319,7 +318,7 @@ func TestRedirects(t *testing.T) {
 	for _, tt := range []struct {
 		from, to string
 		ok       bool
-		auth     string // what the second server was told
+		auth     string // the credentials that the second server received
 	}{
 		{"http", "http", true, "Bearer for-http"},
 		{"https", "https", true, "Bearer for-https"},

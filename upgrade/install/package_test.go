@@ -13,13 +13,13 @@ import (
 	"ferryman/upgrade/install/fake"
 )
 
-// installer is a host that installs what is asked for.
+// installer is a fake package installer.
 type installer struct {
 	kept      map[model.Package]bool
 	installed map[string]string
 	asked     []string
 	err       error
-	idle      bool // it says that all went well, and does nothing
+	idle      bool // reports success without doing anything
 }
 
 func (i *installer) Stage(_ context.Context, key string, p model.Package) error {
@@ -52,8 +52,9 @@ func packaged(version string) model.Release {
 	return model.Release{Package: &model.Package{Name: "valkey", Version: version}}
 }
 
-// A package has a directory as an archive has, and a cluster can go from one to the other and back.
-func TestPackagesAndArchivesTakeTurns(t *testing.T) {
+// A package release has a directory like a tarball release, so a cluster can switch between the
+// two.
+func TestSwitchBetweenPackageAndTarball(t *testing.T) {
 	t.Parallel()
 	host := newInstaller()
 	dir := base(t)
@@ -83,21 +84,21 @@ func TestPackagesAndArchivesTakeTurns(t *testing.T) {
 	if host.installed["valkey"] != "8" {
 		t.Errorf("the host has %v", host.installed)
 	}
-	// A database's unit, which may run no other program, reads the same.
+	// The database's unit, which cannot run other programs, reads the same release.
 	if cur, err := open(t, dir, install.Options{}).Current("valkey"); err != nil || cur.Path != in.Path {
 		t.Errorf("current for the database's unit: got %+v, %v", cur, err)
 	}
 }
 
-// What the host has counts, whatever was done.
-func TestAPackageIsWhatTheHostHas(t *testing.T) {
+// The installed package version counts, however it was installed.
+func TestInstalledPackageVersionIsAuthoritative(t *testing.T) {
 	t.Parallel()
 	host := newInstaller()
 	s := open(t, base(t), install.Options{Packages: host})
 	in, err := s.Stage(t.Context(), "valkey", "8.0", packaged("8"))
 	must(t, err)
 	must(t, s.Switch(t.Context(), "valkey", "8.0", in.SHA256))
-	host.installed["valkey"] = "9" // by a person
+	host.installed["valkey"] = "9" // a manual installation
 	if _, err := s.Current("valkey"); err == nil || !strings.Contains(err.Error(), "the installed version (9) of package valkey differs from the version that Ferryman selected (8)") {
 		t.Errorf("current: got %v, want that the host has another", err)
 	}
@@ -167,8 +168,8 @@ func TestPackagesAreRefused(t *testing.T) {
 	}
 }
 
-// What tests of the agent use takes packages as the real one does.
-func TestTheFakeTakesPackages(t *testing.T) {
+// The fake store used by the agent's tests handles packages like the real one.
+func TestFakeStoreSupportsPackages(t *testing.T) {
 	t.Parallel()
 	var f fake.Store
 	in, err := f.Stage(t.Context(), "valkey", "8.0", packaged("8"))

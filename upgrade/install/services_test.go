@@ -17,7 +17,7 @@ func current(t *testing.T, s *install.Store, slot, want string) {
 	}
 }
 
-// What is current of an engine counts for its services until they have something of their own.
+// A service uses its engine's current release until it has its own.
 func TestEachServiceHasItsOwnRelease(t *testing.T) {
 	t.Parallel()
 	s := open(t, base(t), install.Options{})
@@ -40,7 +40,7 @@ func TestEachServiceHasItsOwnRelease(t *testing.T) {
 	must(t, s.Clean(t.Context()))
 	current(t, s, "b", "")
 
-	// Once it is alone, an agent that knows of one service only finds it.
+	// Once it is the only service, an older single-service agent can find its release.
 	for range 2 {
 		must(t, s.Alone(t.Context(), "valkey", "a"))
 		if in, err := s.Current("valkey"); err != nil || in.Version != "3" {
@@ -50,13 +50,13 @@ func TestEachServiceHasItsOwnRelease(t *testing.T) {
 	if left, _ := filepath.Glob(filepath.Join(s.Base(), "releases", "valkey", "*@*")); len(left) > 0 {
 		t.Errorf("left over: %q", left)
 	}
-	must(t, s.Alone(t.Context(), "redis", "a")) // of which nothing is here
+	must(t, s.Alone(t.Context(), "redis", "a")) // an engine with no releases here
 	if _, err := os.Stat(filepath.Join(s.Base(), "releases", "redis")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("redis: got %v, want nothing made", err)
 	}
 }
 
-// A host has one version of a package, and so have all services that run it.
+// A host has one version of a package, which all services that use it share.
 func TestServicesShareAPackage(t *testing.T) {
 	t.Parallel()
 	host := newInstaller()

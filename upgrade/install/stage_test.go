@@ -68,7 +68,7 @@ func release(url string, raw []byte) model.Release {
 	return model.Release{Archive: &model.Archive{URL: url, SHA256: digest(raw), Size: int64(len(raw))}}
 }
 
-// leftovers lists all files in a store that are not of a whole release.
+// leftovers lists the files in a store that belong to no complete release.
 func leftovers(t *testing.T, base string) []string {
 	t.Helper()
 	var found []string
@@ -118,7 +118,7 @@ func TestStage(t *testing.T) {
 		t.Errorf("left behind: %v", left)
 	}
 
-	// Again, and after a restart, it needs no artefact any more.
+	// Staging again, even after a restart, does not need the artefact.
 	must(t, os.Remove(strings.TrimPrefix(r.Archive.URL, "file://")))
 	for _, s := range []*install.Store{s, open(t, dir, install.Options{})} {
 		again, err := s.Stage(t.Context(), "valkey", in.Version, r)
@@ -174,8 +174,8 @@ func TestStageRefusesInput(t *testing.T) {
 	}
 }
 
-// TestStageRefusesArtefact: what is not as the document says is refused before it is unpacked, and
-// what is malicious while it is.
+// An artefact that does not match the desired state is rejected before unpacking, and a malicious
+// one during unpacking.
 func TestStageRefusesArtefact(t *testing.T) {
 	t.Parallel()
 	good := gz(t, tarOf(t, file("f", strings.Repeat("content ", 500))))
@@ -187,7 +187,7 @@ func TestStageRefusesArtefact(t *testing.T) {
 			http.ServeContent(w, r, "", time.Unix(1, 0), bytes.NewReader(raw))
 		}
 	}
-	chunked := func(raw []byte) http.HandlerFunc { // says nothing about its size
+	chunked := func(raw []byte) http.HandlerFunc { // sends no Content-Length
 		return func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write(raw[:10])
 			_ = http.NewResponseController(w).Flush()
@@ -218,7 +218,7 @@ func TestStageRefusesArtefact(t *testing.T) {
 			if !errors.Is(err, install.ErrRefused) || !strings.Contains(err.Error(), tt.reason) {
 				t.Errorf("got %v, want it refused with %q", err, tt.reason)
 			}
-			// One that is shorter is mostly being uploaded still.
+			// A shorter file is usually still being uploaded.
 			if shorter := strings.HasPrefix(tt.name, "too small"); unready(err) != shorter {
 				t.Errorf("whether it is waited for: got %t, want %t", !shorter, shorter)
 			}
@@ -240,8 +240,7 @@ func TestStageRefusesArtefact(t *testing.T) {
 	})
 }
 
-// TestClean: what an agent left that was killed in the middle of staging is gone after the next
-// one's start, and staging works again.
+// Clean removes the leftovers of an agent killed during staging, and staging works again.
 func TestClean(t *testing.T) {
 	t.Parallel()
 	dir := base(t)
@@ -261,7 +260,7 @@ func TestClean(t *testing.T) {
 		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		must(t, os.WriteFile(path, []byte("half"), 0o644))
 	}
-	// A mark that belongs to another directory does not make this one whole.
+	// A completion marker from another directory does not make this one complete.
 	mark, err := os.ReadFile(filepath.Join(whole.Path, ".complete"))
 	must(t, err)
 	copied := filepath.Join(dir, "releases", "valkey", "3.0-0123456789ab")
@@ -285,7 +284,7 @@ func TestClean(t *testing.T) {
 	if cur, err := s.Current("valkey"); err != nil || cur != whole {
 		t.Errorf("current after clean: got %+v, %v; want %+v", cur, err, whole)
 	}
-	// Also without cleaning, half a release is no obstacle.
+	// A partial release does not block staging even without Clean.
 	must(t, os.MkdirAll(filepath.Join(partial, "bin"), 0o755))
 	in, err := s.Stage(t.Context(), "valkey", "2.0", local(t, raw))
 	must(t, err)
@@ -323,7 +322,7 @@ func TestSwitch(t *testing.T) {
 	expect(one, install.Installed{})
 	must(t, s.Switch(t.Context(), "valkey", "2.0", "sha256:"+two.SHA256))
 	expect(two, one)
-	must(t, s.Switch(t.Context(), "valkey", "2.0", two.SHA256)) // again: the way back must not be lost
+	must(t, s.Switch(t.Context(), "valkey", "2.0", two.SHA256)) // repeating must keep the rollback target
 	expect(two, one)
 	must(t, s.Switch(t.Context(), "valkey", "1.0", one.SHA256))
 	expect(one, two)
@@ -493,7 +492,7 @@ func TestStageEndsWithContext(t *testing.T) {
 	if err := s.Switch(waiting, "valkey", "1", digest([]byte("anything"))); !errors.Is(err, context.Canceled) {
 		t.Errorf("switch while staging, with an ended context: got %v", err)
 	}
-	if err := s.Switch(waiting, "valkey", "0", current.SHA256); err != nil { // its database ended, and is to run again
+	if err := s.Switch(waiting, "valkey", "0", current.SHA256); err != nil { // its database exited and must restart
 		t.Errorf("switch to what is current while staging: got %v", err)
 	}
 	cancel()

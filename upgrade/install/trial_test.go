@@ -12,7 +12,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// tried is a store with releases 1 and 2 of an agent, 2 on trial after 1.
+// tried returns a store with agent releases 1 and 2, in which the upgrade to 2 is unconfirmed.
 func tried(t *testing.T) (*install.Store, string) {
 	t.Helper()
 	s, dir := open(t, base(t), install.Options{}), ""
@@ -28,7 +28,7 @@ func tried(t *testing.T) (*install.Store, string) {
 	return s, dir
 }
 
-// try puts a release on trial; an empty version is what the host has installed.
+// try begins an unconfirmed upgrade. An empty version means the agent installed on the host.
 func try(t *testing.T, s *install.Store, version string, step uint64) {
 	t.Helper()
 	all, err := s.List("ferryman")
@@ -53,8 +53,8 @@ func currentIs(t *testing.T, s *install.Store, want string) {
 	}
 }
 
-// began starts the release and wants it to be put back because of something, or
-// with an empty reason to go on.
+// began starts the release and expects a rollback for the given reason, or none if the reason is
+// empty.
 func began(t *testing.T, s *install.Store, boot string, now time.Duration, why string) {
 	t.Helper()
 	trial, err := s.Start("ferryman", boot, now)
@@ -66,7 +66,7 @@ func began(t *testing.T, s *install.Store, boot string, now time.Duration, why s
 	}
 }
 
-func TestTrial(t *testing.T) {
+func TestUnconfirmedUpgrade(t *testing.T) {
 	t.Parallel()
 	const twice = "the new agent exited unexpectedly 2 times"
 	for name, play := range map[string]func(t *testing.T, s *install.Store) (current string){
@@ -75,7 +75,7 @@ func TestTrial(t *testing.T) {
 			began(t, s, "a", 2, "")
 			currentIs(t, s, "2")
 			began(t, s, "a", 3, twice)
-			began(t, s, "a", 4, twice) // which is known, and counts nothing any more
+			began(t, s, "a", 4, twice) // already recorded, so not counted again
 			return "1"
 		},
 		"it ends in order": func(t *testing.T, s *install.Store) string {
@@ -99,7 +99,7 @@ func TestTrial(t *testing.T) {
 		},
 		"the power is cut": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", time.Hour, "")
-			began(t, s, "b", 1, "") // the clock began anew, and so does the limit
+			began(t, s, "b", 1, "") // a reboot resets the clock and the time limit
 			began(t, s, "b", time.Minute+1, twice)
 			return "1"
 		},
@@ -120,7 +120,7 @@ func TestTrial(t *testing.T) {
 			began(t, s, "a", 2, "")
 			currentIs(t, s, "installed")
 			began(t, s, "a", 3, twice)
-			return "1" // and not 2, which had proved nothing
+			return "1" // not 2, which was never confirmed
 		},
 		"back to what was before": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", 1, "")
@@ -155,9 +155,8 @@ func TestTrial(t *testing.T) {
 	}
 }
 
-// A full disk takes no new file, and the way back needs none. What was put back
-// is known afterwards, whatever could be written down of it.
-func TestTrialOnAFullDisk(t *testing.T) {
+// A rollback creates no file, so it works on a full disk, and is still recognized afterwards.
+func TestAgentRollbackOnFullDisk(t *testing.T) {
 	t.Parallel()
 	s, _ := tried(t)
 	began(t, s, "a", 1, "")
@@ -166,16 +165,16 @@ func TestTrialOnAFullDisk(t *testing.T) {
 	currentIs(t, s, "1")
 	began(t, s, "a", 3, "could not be recorded")
 	currentIs(t, s, "1")
-	// With room again, the next trial is one like any other.
+	// Once space is available, the next upgrade works normally.
 	s.SetDiskFull(false)
 	try(t, s, "2", 8)
 	began(t, s, "a", 4, "")
 	currentIs(t, s, "2")
 }
 
-// A record that cannot be read counts nothing. What the links say is on trial is put back then;
-// what they say proved itself stays, and the next trial is one like any other.
-func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
+// If the record is unreadable, the symbolic links decide: an unconfirmed release is rolled back and
+// a confirmed one stays. The next upgrade works normally.
+func TestUnconfirmedUpgradeWithUnreadableRecord(t *testing.T) {
 	t.Parallel()
 	const why = "the new agent's upgrade record is unusable"
 	for state, play := range map[string]struct {
@@ -257,7 +256,7 @@ func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
 
 // A record of a third release, whose switch was cut off, does not let what is on trial run
 // uncounted.
-func TestTrialOfAThirdReleaseIsCutOff(t *testing.T) {
+func TestInterruptedUpgradeToThirdRelease(t *testing.T) {
 	t.Parallel()
 	s, dir := tried(t)
 	two, err := os.Readlink(filepath.Join(dir, "current"))
@@ -269,7 +268,7 @@ func TestTrialOfAThirdReleaseIsCutOff(t *testing.T) {
 }
 
 // Where nothing can be put back, whoever starts the program is told.
-func TestTrialCannotEnd(t *testing.T) {
+func TestStartFailsIfRollbackIsImpossible(t *testing.T) {
 	t.Parallel()
 	s, dir := tried(t)
 	must(t, errors.Join(os.WriteFile(filepath.Join(dir, "trial.json"), nil, 0o644), os.Remove(filepath.Join(dir, "back")), os.Mkdir(filepath.Join(dir, "back"), 0o755)))
@@ -280,7 +279,7 @@ func TestTrialCannotEnd(t *testing.T) {
 
 // A power cut between any two of a switch's writes leaves no trial that nobody
 // began, and the next attempt brings it about.
-func TestTrialIsCutOff(t *testing.T) {
+func TestInterruptedAgentUpgrade(t *testing.T) {
 	t.Parallel()
 	for _, cut := range []string{"current", "trial.json", "back"} {
 		t.Run("before "+cut, func(t *testing.T) {
@@ -318,7 +317,7 @@ func TestTrialIsCutOff(t *testing.T) {
 
 // While a release is on trial its way back stays, whatever becomes of the next
 // switch: here there is no room for its record.
-func TestTheWayBackOfATrialStays(t *testing.T) {
+func TestRollbackTargetIsKept(t *testing.T) {
 	t.Parallel()
 	s, _ := tried(t)
 	began(t, s, "a", 1, "")
@@ -327,7 +326,7 @@ func TestTheWayBackOfATrialStays(t *testing.T) {
 		t.Fatal("a trial without a record began")
 	}
 	currentIs(t, s, "2")
-	try(t, s, "1", 10) // takes no room
+	try(t, s, "1", 10) // needs no disk space
 	currentIs(t, s, "1")
 }
 
@@ -336,7 +335,7 @@ func relink(path, name string) error {
 }
 
 // What is on trial and what it would go back to are never deleted.
-func TestPruneSparesATrial(t *testing.T) {
+func TestPruneKeepsReleasesOfUnconfirmedUpgrade(t *testing.T) {
 	t.Parallel()
 	s, _ := tried(t)
 	gone, err := s.Prune(t.Context(), "ferryman", 0)
@@ -346,7 +345,7 @@ func TestPruneSparesATrial(t *testing.T) {
 }
 
 // A release that its check refuses is not staged, and stays away.
-func TestCheckRefuses(t *testing.T) {
+func TestCheckRejectsUnusableRelease(t *testing.T) {
 	t.Parallel()
 	said := errors.New("it is for another kind of machine")
 	s := open(t, base(t), install.Options{Check: func(_ context.Context, _, _, dir string) error {

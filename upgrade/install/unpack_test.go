@@ -212,7 +212,7 @@ func TestUnpackXZ(t *testing.T) {
 	}
 }
 
-// malicious are archives of which each must be refused, with the reason.
+// malicious lists archives that must be rejected, each with the expected reason.
 func malicious(t testing.TB) []struct {
 	name    string
 	entries []entry
@@ -280,7 +280,7 @@ func malicious(t testing.TB) []struct {
 
 var tight = install.Limits{Bytes: 100, Entries: 10}
 
-func TestUnpackRefuses(t *testing.T) {
+func TestUnpackRejectsMaliciousArchives(t *testing.T) {
 	t.Parallel()
 	for _, tt := range malicious(t) {
 		t.Run(tt.name, func(t *testing.T) {
@@ -331,8 +331,7 @@ func TestUnpackNotAnArchive(t *testing.T) {
 	}
 }
 
-// TestUnpackEndless: a stream that only says more headers come must end, however small it is
-// packed.
+// Unpacking an endless stream of headers must terminate, however well it compresses.
 func TestUnpackEndless(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
@@ -367,8 +366,8 @@ func TestUnpackEndsWithContext(t *testing.T) {
 	}
 }
 
-// TestUnpackNoRoom: a full disk is not the artefact's fault.
-func TestUnpackNoRoom(t *testing.T) {
+// TestUnpackOnFullDisk: a full disk is not the artefact's fault.
+func TestUnpackOnFullDisk(t *testing.T) {
 	t.Parallel()
 	err := install.UnpackInto(t.Context(), bytes.NewReader(gz(t, tarOf(t, file("f", "12345")))), t.TempDir(), 4)
 	if !errors.Is(err, syscall.ENOSPC) || errors.Is(err, install.ErrRefused) {
@@ -440,7 +439,7 @@ func FuzzUnpack(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// A hard link is counted by the walk, but takes no room.
+		// The walk counts a hard link, although it uses no space.
 		if count > limits.Entries+1 || size > limits.Bytes*int64(limits.Entries) {
 			t.Errorf("%d entries with %d bytes", count, size)
 		}

@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-func TestTheApiServersAuthorityIsTheConfiguredOne(t *testing.T) {
+func TestAPIServerIsVerifiedWithConfiguredCA(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`["n1"]`)) }))
 	t.Cleanup(server.Close)

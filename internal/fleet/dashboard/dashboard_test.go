@@ -94,8 +94,8 @@ func TestCompressionAndRevalidation(t *testing.T) {
 	}
 }
 
-// TestSize leaves half of the first view's 150 kB to the data.
-func TestSize(t *testing.T) {
+// The assets may use only half of the first view's 150 kB, which leaves the rest for data.
+func TestAssetSizeBudget(t *testing.T) {
 	t.Parallel()
 	total := 0
 	for _, file := range staticFiles() {

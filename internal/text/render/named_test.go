@@ -2,8 +2,8 @@ package render
 
 import "testing"
 
-// Of several services on a node each line says which it is, once.
-func TestNamed(t *testing.T) {
+// On a node with several services, each line names its service once.
+func TestLinesNameTheirService(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ slot, is, want string }{
 		{"sql", "-", "sql"},

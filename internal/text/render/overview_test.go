@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-func TestOverviewSaysWhatStatusSays(t *testing.T) {
+func TestOverviewAgreesWithStatus(t *testing.T) {
 	t.Parallel()
 	for _, r := range []model.Report{forming(), midRollout(), waiting(), reverted(), aside(), detailed(), twoVotes()} {
 		var status strings.Builder

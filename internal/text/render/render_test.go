@@ -15,7 +15,7 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
 
-// TestGolden compares pages with files that were read by a person.
+// TestGolden compares the output with manually reviewed golden files.
 func TestGolden(t *testing.T) {
 	t.Parallel()
 	type draw func(io.Writer, model.Report, render.Options) error
@@ -60,7 +60,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// adopts draws a dry run with the error that it ends with.
+// adopts renders a dry run together with its error.
 func adopts(node string) func(io.Writer, model.Report, render.Options) error {
 	return func(w io.Writer, r model.Report, _ render.Options) error {
 		if err := render.Adoption(w, r, node); err != nil {

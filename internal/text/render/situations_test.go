@@ -6,7 +6,7 @@ import (
 	"ferryman/model"
 )
 
-// The situations that a person may meet, made by hand.
+// Hand-written cluster states that an operator may encounter.
 
 var now = time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
 
@@ -57,8 +57,7 @@ func healthy() model.Report {
 	}
 }
 
-// forming is a cluster that was just founded: one node, another on its way, and
-// a third that does not answer.
+// forming is a newly bootstrapped cluster: one member, one joining node, and one unreachable node.
 func forming() model.Report {
 	first := member("a1", "n1")
 	first.Joined = before(4 * time.Second)
@@ -80,7 +79,7 @@ func forming() model.Report {
 	}
 }
 
-// found is a cluster without a database, whose nodes have some.
+// found is a cluster whose nodes have databases that are not adopted yet.
 func found() model.Report {
 	r := healthy()
 	r.State.Primary = model.Primary{}
@@ -92,7 +91,7 @@ func found() model.Report {
 	return r
 }
 
-// midRollout carries n10, with n2 done and n1, the primary, still to come.
+// midRollout is updating n10. n2 is done, and the primary n1 is pending.
 func midRollout() model.Report {
 	r := healthy()
 	from, to := model.Goal{Generation: 6, Target: model.Target{Version: old}}, model.Goal{Generation: 7, Target: model.Target{Version: next, RestartGeneration: 1}}
@@ -133,7 +132,7 @@ func misspelt() model.Report {
 	return r
 }
 
-// departed has events of a node that is gone, and a history's whole name.
+// departed has events of a removed node, and an unabbreviated history ID.
 func departed() model.Report {
 	r := healthy()
 	id := model.NodeID("73b9f70b60ef40d8")
@@ -171,7 +170,7 @@ func waiting() model.Report {
 	return r
 }
 
-// replaced has a former primary, which does not answer, and another in its place.
+// replaced has an unreachable former primary and its replacement.
 func replaced() model.Report {
 	r := healthy()
 	v := r.View.Nodes["a1"]
@@ -181,7 +180,7 @@ func replaced() model.Report {
 	return r
 }
 
-// twoVotes has automatic failover in force, and nobody who could decide it.
+// twoVotes has automatic failover active, but too few voters to decide one.
 func twoVotes() model.Report {
 	r := healthy()
 	r.State.Primary.Lease = &model.Lease{Length: model.DefaultLeaseTTL, Longest: model.DefaultLeaseTTL, Enforced: true}
@@ -190,7 +189,7 @@ func twoVotes() model.Report {
 	return r
 }
 
-// reverted went back by itself; what failed is in quarantine.
+// reverted has rolled back automatically and quarantined the failed release.
 func reverted() model.Report {
 	r := healthy()
 	why := "start on n10 failed: the process ended before the database answered; its log ends with:\nlistening on :7441\ndemodb: cannot read its data"
@@ -213,7 +212,7 @@ func reverted() model.Report {
 	return r
 }
 
-// aside is a cluster after two losses: what only the old primary had is kept.
+// aside is a cluster after two failovers, with the old primary's diverged data preserved.
 func aside() model.Report {
 	r := healthy()
 	svc := &r.View.Nodes["b2"].Status.Services[0]
@@ -221,8 +220,7 @@ func aside() model.Report {
 	return r
 }
 
-// detailed is a cluster of databases that tell more of themselves, with all that a person should
-// look at.
+// detailed is a cluster whose databases report details and every kind of warning.
 func detailed() model.Report {
 	r := healthy()
 	const gib = 1 << 30

@@ -18,7 +18,7 @@ import (
 
 func trustedKey(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
-// trusting is the trust of a node with these keys, on the data directory dir.
+// trusting returns the verifier of a node with these keys and the data directory dir.
 func trusting(t testing.TB, dir string, keys ...byte) *Verifier {
 	t.Helper()
 	cfg := config.Default()
@@ -49,7 +49,7 @@ func envelope(text string, keys ...byte) []byte {
 	return e.Marshal()
 }
 
-// acceptedBy is what a leader commits that has these keys, or none.
+// acceptedBy returns the state that a leader with these keys, if any, would commit.
 func acceptedBy(t testing.TB, raw []byte, keys ...byte) *model.Accepted {
 	t.Helper()
 	a, err := trusting(t, t.TempDir(), keys...).Parse(raw)
@@ -65,7 +65,7 @@ const (
 	gen8 = "cluster: orders\ngeneration: 8\nnodes: 3\n"
 )
 
-func TestWhatANodeCarriesOut(t *testing.T) {
+func TestNodeRunsOnlyStepsOfVerifiedDesiredState(t *testing.T) {
 	t.Parallel()
 	good := acceptedBy(t, envelope(gen7, 1), 1)
 	forged := func(change func(*model.Accepted)) *model.Accepted {
@@ -127,9 +127,9 @@ func TestWhatANodeCarriesOut(t *testing.T) {
 	}
 }
 
-// What was verified is on disk before a step of it runs, so that no restart of
-// the agent and no leader brings an older document back.
-func TestANodeNeverGoesBack(t *testing.T) {
+// The verified generation is persisted before any of its steps runs, so that neither a restart nor
+// a leader can reinstate an older desired state.
+func TestOlderGenerationIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	start := model.Step{Op: model.OpStart}
@@ -151,7 +151,7 @@ func TestANodeNeverGoesBack(t *testing.T) {
 			t.Errorf("%d: got %v, want %q", i, err, test.want)
 		}
 	}
-	// The release of generation 7 is that to which a rollout of 8 goes back.
+	// A rollout of generation 8 rolls back to the release of generation 7.
 	back := model.Step{Op: model.OpStage, Args: model.Args{Engine: "fake", Version: "2",
 		Release: &model.Release{Archive: &model.Archive{SHA256: strings.Repeat("2", 64)}}}}
 	if err := trusting(t, dir, 1).CheckStep(model.State{Accepted: acceptedBy(t, envelope(gen8, 1), 1)}, back); err != nil {
@@ -181,8 +181,8 @@ func trustedFile(t *testing.T) []string {
 	return []string{path}
 }
 
-// A disk that does not take the mark holds the step back, and is asked again.
-func TestWhatCannotBeWrittenDownIsNotCarriedOut(t *testing.T) {
+// If the generation cannot be persisted, the step is refused and the write is retried.
+func TestStepIsRefusedIfGenerationCannotBePersisted(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "later")
 	tr := trusting(t, dir, 1)
@@ -198,7 +198,7 @@ func TestWhatCannotBeWrittenDownIsNotCarriedOut(t *testing.T) {
 	}
 }
 
-func TestALeaderParses(t *testing.T) {
+func TestLeaderVerifiesEnvelopeWhenParsing(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		keys []byte
@@ -224,8 +224,7 @@ func TestALeaderParses(t *testing.T) {
 	}
 }
 
-// Signatures replace each other as long as they become more, so that no source
-// can have them committed again and again.
+// Signatures are replaced only by a larger set, so that a source cannot cause endless commits.
 func TestSignaturesAreRenewed(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -255,7 +254,7 @@ func TestSignaturesAreRenewed(t *testing.T) {
 	}
 }
 
-// The largest document and its envelope fit in one entry of the log.
+// The largest desired state and its envelope fit in one Raft entry.
 func TestTheLargestSignedDocumentIsCommitted(t *testing.T) {
 	t.Parallel()
 	var text strings.Builder

@@ -21,7 +21,7 @@ import (
 	"ferryman/systemd"
 )
 
-// TestMain plays the ferryman binary where a Controller starts it as a guard.
+// TestMain lets a Controller start the test binary as a guard.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 3 && os.Args[1] == "guard" {
 		noFailsafe := func(context.Context, guard.Spec, *slog.Logger) {}
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// guards are the processes of the guard in dir.
+// guards returns the guard processes for dir.
 func guards(t *testing.T, dir string) (pids []string) {
 	t.Helper()
 	found, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -50,9 +50,9 @@ func guards(t *testing.T, dir string) (pids []string) {
 	return pids
 }
 
-// A guard with health endpoints stays for them while failover is manual, and is
-// gone once its node has left the cluster.
-func TestGuardEndsWithTheMembership(t *testing.T) {
+// A guard with health endpoints keeps running under manual failover, and exits once its node has
+// left the cluster.
+func TestGuardExitsWhenNodeLeavesCluster(t *testing.T) {
 	t.Parallel()
 	address := port.Free()
 	dir := t.TempDir()
@@ -95,14 +95,14 @@ func TestGuardEndsWithTheMembership(t *testing.T) {
 	}
 }
 
-// guardsUnit plays the guard's unit: it runs the guard that the spec in dir is for.
+// guardsUnit simulates the guard's systemd unit for the spec in dir.
 type guardsUnit struct {
 	Units
 	dir      string
 	version  string
 	restarts int
 	end      func()
-	later    bool // its turn to be stopped comes after the agent's
+	later    bool // it is stopped after the agent
 }
 
 func (u *guardsUnit) Target(context.Context, string) (systemd.Target, error) {
@@ -125,7 +125,7 @@ func (u *guardsUnit) Restart(ctx context.Context, unit systemd.Unit) error {
 	u.end()
 	u.restarts++
 	cmd := exec.Command(os.Args[0], "guard", "--spec", filepath.Join(u.dir, "spec.json"))
-	cmd.Env = []string{"GUARD_VERSION=" + u.version, "NOTIFY_SOCKET=/nonexistent"} // it is alone, then
+	cmd.Env = []string{"GUARD_VERSION=" + u.version, "NOTIFY_SOCKET=/nonexistent"} // so no standby
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -143,8 +143,8 @@ func (u *guardsUnit) Restart(ctx context.Context, unit systemd.Unit) error {
 	}
 }
 
-// Where the guard is a unit's, the agent starts that, and nothing by itself.
-func TestGuardOfAUnit(t *testing.T) {
+// If the guard has a unit, the agent starts the unit and spawns no process itself.
+func TestGuardIsStartedThroughItsUnit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	u := &guardsUnit{dir: dir, version: "1", end: func() {}}
@@ -194,7 +194,7 @@ func TestGuardOfAUnit(t *testing.T) {
 	}
 }
 
-// until waits for what other processes do.
+// until polls for a condition that another process brings about.
 func until(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// stubGuard is a guard that answers with what it is told to.
+// stubGuard is a guard with preset responses.
 type stubGuard struct {
 	None
 	err error

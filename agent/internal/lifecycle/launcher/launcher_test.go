@@ -12,8 +12,8 @@ import (
 	"ferryman/agent/config"
 )
 
-// The installed agent becomes the release that is current, unless what is there
-// says otherwise: then it runs itself.
+// The installed agent executes the current release, unless the files on disk rule that out. It then
+// runs itself.
 func TestSelect(t *testing.T) {
 	t.Parallel()
 	const journal, trial = "journal.json", "releases/releases/ferryman/trial.json"

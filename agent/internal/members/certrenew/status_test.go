@@ -79,7 +79,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// A reason that changes with every try would be news each time.
+// A reason that changed with every attempt would be reported each time.
 func TestFailureReasonIsStable(t *testing.T) {
 	t.Parallel()
 	full := func(file string) error {

@@ -15,7 +15,7 @@ import (
 	"ferryman/model"
 )
 
-// Clients are sent to who was seen to take writes, and nowhere before that.
+// Clients are directed only to a node that has been observed to accept writes.
 func TestTopology(t *testing.T) {
 	t.Parallel()
 	member := func(id, host string) model.Member {
@@ -58,7 +58,8 @@ func TestTopology(t *testing.T) {
 	}
 }
 
-// Replicas that take no connections are down, and a node that never answered as a Sentinel is none.
+// A replica that refuses connections is down. A node that never answered as a Sentinel is not
+// listed as one.
 func TestProber(t *testing.T) {
 	t.Parallel()
 	up := map[string]bool{"n1:6379": true, "n1:26379": true, "n2:6379": true}

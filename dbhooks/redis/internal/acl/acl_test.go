@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestLost(t *testing.T) {
+func TestUsersLostOnRestart(t *testing.T) {
 	const app = "user app on #aa ~a:* resetchannels -@all +get +set"
 	for _, test := range []struct {
 		old, new   string

@@ -9,8 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// The guard looks at the database beside the agent, so that both write marks.
-func TestTheNewestMarkIsWhoeverWroteIt(t *testing.T) {
+// The guard and the agent both observe the database, so both write marks.
+func TestNewestMarkWinsAcrossWriters(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "log"), []byte("0123456789"), 0o600); err != nil {
@@ -29,7 +29,7 @@ func TestTheNewestMarkIsWhoeverWroteIt(t *testing.T) {
 	}
 }
 
-func TestManifestNamesWhatIsLoaded(t *testing.T) {
+func TestManifestListsFilesToLoad(t *testing.T) {
 	t.Parallel()
 	got, err := parseManifest("file appendonly.aof.2.base.rdb seq 2 type b\nfile appendonly.aof.1.incr.aof seq 1 type h\n" +
 		"file appendonly.aof.2.incr.aof seq 2 type i\nfile \"appendonly.aof.3.incr.aof\" seq 3 type i startoffset 17\n")

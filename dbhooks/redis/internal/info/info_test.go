@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// A process is of the release by whose path it was started, where its program is the host's own.
-func TestVersionIsThatOfTheRelease(t *testing.T) {
+// If the binary is installed on the host, the path by which it was started identifies the release.
+func TestVersionComesFromReleasePath(t *testing.T) {
 	t.Parallel()
 	home := t.TempDir()
 	if err := os.WriteFile(home+"/release.json", []byte(`{"version":"7-u10"}`), 0o600); err != nil {
@@ -21,8 +21,8 @@ func TestVersionIsThatOfTheRelease(t *testing.T) {
 	}
 }
 
-// Redis 8 counts on from the end of the log that it loaded, in a history that is new all the same.
-func TestWhatWasOnlyLoadedIsUntouched(t *testing.T) {
+// Redis 8 continues the offset of the loaded AOF, but under a new replication ID.
+func TestLoadedDataCountsAsUnmodified(t *testing.T) {
 	t.Parallel()
 	none := strings.Repeat("0", 40)
 	for _, tt := range []struct {

@@ -21,7 +21,7 @@ const beginning = "REDIS0010" +
 	"\xfa\x0brepl-offset\xc1\x39\x30" +
 	"\xfa\x08aof-base\xc0\x00"
 
-func TestSnapshotSaysWhereItEnds(t *testing.T) {
+func TestSnapshotReportsReplicationOffset(t *testing.T) {
 	t.Parallel()
 	want := model.Place{History: "b9e1f1e9ac5b38a42a3fe687c79204ede20cab06", Position: 12345}
 	long := strings.Replace(beginning, "\xfa\x0brepl-offset\xc1\x39\x30", "\xfa\x0brepl-offset\x0d9876543210123", 1)

@@ -11,7 +11,7 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 )
 
-// line is a connection to an address, of which nothing else is asked.
+// line is a stub connection that has only an address.
 type line struct {
 	net.Conn
 	to string
@@ -19,7 +19,7 @@ type line struct {
 
 func (l line) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(l.to), Port: 6379} }
 
-func TestRedisWithoutAPasswordTurnsOthersAway(t *testing.T) {
+func TestRedisWithoutPasswordRefusesRemoteClients(t *testing.T) {
 	t.Parallel()
 	reset := &net.OpError{Op: "write", Net: "tcp", Err: os.NewSyscallError("write", syscall.ECONNRESET)}
 	for _, c := range []struct {
