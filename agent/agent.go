@@ -14,7 +14,7 @@ import (
 	"ferryman/agent/internal/members/contacts"
 )
 
-// Results of Run that are neither a failure nor the end of its context.
+// Errors that Run returns when the agent exits on purpose.
 var (
 	// ErrRestart means that a step requested a restart, possibly into another version.
 	ErrRestart = errors.New("the agent is restarting")

@@ -10,8 +10,9 @@ import (
 	"ferryman/model"
 )
 
-// repository returns the repository of a backup step, and whether the cluster is to take it over.
-// The settings come from the desired state, which this node has verified, and not from the step.
+// repository returns the repository of a backup step, and whether the cluster should take ownership
+// of it. The settings come from the desired state, which this node has verified, and not from the
+// step.
 func (n *node) repository(args model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error) {
 	s := n.group.State()
 	b := s.BackupSet(args.Second)

@@ -32,8 +32,8 @@ func (n *node) accepts(ctx context.Context, address string) bool {
 	return err == nil
 }
 
-// otherHosts returns the addresses to which node.address leads, or led before this start, and that
-// this host does not have. They belong to a NAT gateway, or to the original of a copied host.
+// otherHosts returns the non-local addresses to which node.address resolves, or resolved before
+// this start. They belong to a NAT gateway, or to the original of a cloned host.
 func (n *node) otherHosts(ctx context.Context) (addresses []string) {
 	if n.deps.Network != nil {
 		return nil

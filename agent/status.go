@@ -33,7 +33,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	s := n.group.State()
 	st.Paused = n.pauseInEffect(s)
 	st.Services = markSpares(st.Services, s.Topology, n.self.ID)
-	// During replay the state passes through documents that are older than the verified one.
+	// During Raft log replay, the state contains desired states older than the verified one.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {
 		addProblem(problem)
 	}
@@ -90,7 +90,7 @@ func (n *node) refreshOnChange(ctx context.Context) {
 	}
 }
 
-// refreshOnApply announces each change of the replicated state to those who wait for the status.
+// refreshOnApply wakes status waiters whenever the replicated state changes.
 func (n *node) refreshOnApply(ctx context.Context) {
 	for {
 		changed := n.group.Store.Changed()
@@ -103,8 +103,8 @@ func (n *node) refreshOnApply(ctx context.Context) {
 	}
 }
 
-// paused reports whether an operator manages the databases by hand. An agent that has not caught up
-// with a leader goes by what its predecessor wrote.
+// paused reports whether an operator manages the databases by hand. Until the agent has caught up
+// with a leader, it uses the value that the previous agent process saved.
 func (n *node) paused() bool {
 	if !n.caughtUp.Load() {
 		return WasPaused(n.cfg)

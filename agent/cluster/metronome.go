@@ -53,8 +53,8 @@ func (m *metronome) delay(peer string) time.Duration {
 	return delay
 }
 
-// requestNext makes raft hand over the next heartbeats as soon as the current ones are answered. It
-// would otherwise wake up for each peer on a timer of its own, only to be delayed here.
+// requestNext makes raft submit the next heartbeats as soon as the current ones are answered. It
+// would otherwise wake up on a separate timer for each peer, only to be delayed here.
 func (m *metronome) requestNext() {
 	if r := m.raft.Load(); r != nil {
 		r.VerifyLeader() // its heartbeats are all that is wanted

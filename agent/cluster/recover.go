@@ -110,7 +110,7 @@ func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
 	if err := snapshot.Persist(sink); err != nil {
 		return fail(err)
 	}
-	// The old configuration may be in the log.
+	// Delete the log, which may contain the old configuration.
 	first, err := stores.Logs.FirstIndex()
 	if err != nil {
 		return fail(err)

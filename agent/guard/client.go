@@ -94,8 +94,8 @@ func (c *Client) Disarm(ctx context.Context, epoch uint64) (Status, error) {
 	return c.call(ctx, request{Op: opDisarm, Epoch: epoch})
 }
 
-// Release tells a disarmed guard that failover is manual. Until the next Arm, the health checks do
-// not require a lease.
+// Release notifies a disarmed guard that failover is manual. Until the next Arm, the health checks
+// do not require a lease.
 func (c *Client) Release(ctx context.Context) (Status, error) {
 	return c.call(ctx, request{Op: opRelease})
 }

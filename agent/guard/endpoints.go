@@ -38,7 +38,7 @@ type savedTopology struct {
 	Topology sentinel.Topology `json:"topology"`
 }
 
-// openEndpoints returns an outside that starts from the topology saved by the previous guard.
+// openEndpoints returns endpoints that start from the topology saved by the previous guard.
 func (a *active) openEndpoints(ctx context.Context) *clientEndpoints {
 	o := &clientEndpoints{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
 	o.health.topology = o.topology
@@ -75,7 +75,8 @@ func (a *active) openEndpoints(ctx context.Context) *clientEndpoints {
 	return o
 }
 
-// topology returns what the agent last said. Before it has, only the node's settings are known.
+// topology returns the latest topology from the agent. Until one arrives, it contains only the
+// node's settings.
 func (o *clientEndpoints) topology() sentinel.Topology {
 	if t := o.told.Load(); t != nil {
 		return *t
@@ -129,7 +130,7 @@ func (o *clientEndpoints) publishTopology(t *sentinel.Topology) error {
 	return replaceFile(o.Spec.topology(), savedTopology{o.boot, *t})
 }
 
-// serve answers until ctx ends.
+// serve serves the endpoints until ctx is done.
 func (o *clientEndpoints) serve(ctx context.Context) {
 	defer o.health.close()
 	var serving sync.WaitGroup

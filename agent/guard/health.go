@@ -26,12 +26,12 @@ const (
 	answerTime = 900 * time.Millisecond
 )
 
-// health answers load balancers.
+// health serves the health checks for load balancers.
 type health struct {
 	ctx    context.Context // parent of status queries; done when the server stops
 	engine func(context.Context) (dbhooks.Engine, error)
 	lease  func() lease
-	// topology returns what the agent last said of the cluster.
+	// topology returns the latest topology from the agent.
 	topology func() sentinel.Topology
 	// processRuns reports whether the database's unit has a process.
 	processRuns func() bool
@@ -40,7 +40,7 @@ type health struct {
 	looker dbhooks.Engine // guarded by seen.turn
 }
 
-// lease is what the guard knows of the right to write.
+// lease is the guard's view of the primary's lease.
 type lease struct {
 	held     bool // armed, with time left
 	enforced bool // a primary requires a lease
@@ -54,7 +54,7 @@ func newHealth(ctx context.Context, engine func(context.Context) (dbhooks.Engine
 		processRuns: func() bool { return false }}
 }
 
-// serveHTTP answers until ctx ends.
+// serveHTTP serves the health checks until ctx is done.
 func serveHTTP(ctx context.Context, ln net.Listener, handler http.Handler, log *slog.Logger) {
 	srv := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
@@ -236,7 +236,7 @@ func (h *health) isRecordedPrimary() bool {
 	return t.Self.ID != "" && t.Primary.ID == t.Self.ID && Boottime() < t.Until
 }
 
-// open makes the engine, if there is none.
+// open creates the engine if it does not exist yet.
 func (h *health) open(ctx context.Context) error {
 	if h.looker != nil {
 		return nil

@@ -265,7 +265,7 @@ func (p *patroni) fetchReport(ctx context.Context) (model.Report, error) {
 	})
 }
 
-// liveness says whether the agent of this host answers.
+// liveness reports whether this host's agent responds.
 func (p *patroni) liveness(w http.ResponseWriter, r *http.Request) {
 	if !allowReadOnly(w, r) {
 		return

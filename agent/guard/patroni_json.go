@@ -108,7 +108,7 @@ type values struct {
 	New string `json:"new_value"`
 }
 
-// stamp is a time as Patroni writes it.
+// stamp formats a time as Patroni does.
 type stamp time.Time
 
 func (s stamp) MarshalText() ([]byte, error) {
@@ -277,7 +277,7 @@ func (p *patroni) member(rep model.Report, m model.Member, counts string) member
 	return one
 }
 
-// lsn is a position as PostgreSQL writes it.
+// lsn formats a position as a PostgreSQL LSN.
 func lsn(position uint64) string { return fmt.Sprintf("%X/%X", position>>32, position&0xFFFFFFFF) }
 
 // history serves /history. Each entry has a timeline, its end LSN, the reason for the switch, and

@@ -76,7 +76,7 @@ func tagMismatch(tags sentinel.Tags, args url.Values) string {
 	return ""
 }
 
-// standingOf returns Patroni's term for the part of replica self in synchronous replication.
+// standingOf returns Patroni's term for the synchronous replication role of the replica self.
 func standingOf(t sentinel.Topology, self sentinel.Tags) string {
 	if self.NoSync {
 		return ""

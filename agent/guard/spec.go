@@ -89,7 +89,7 @@ func ReadSpec(path string) (Spec, error) {
 	return s, s.Check()
 }
 
-// write makes the directory and puts the spec there.
+// write creates the guard's directory and saves the spec in it.
 func (s Spec) write() error {
 	if err := s.Check(); err != nil {
 		return err

@@ -14,7 +14,7 @@ type Facts struct {
 	// Parameters is a fingerprint of the parameters that the process runs with.
 	Parameters string
 	// Epoch is the primary's epoch once it accepts writes and no switchover or failover is in
-	// progress, and zero before. Moved is what made it the primary, if anything.
+	// progress, and zero before. Moved is the operation that made it the primary, if any.
 	Epoch   uint64
 	Moved   Event
 	Primary string // its address

@@ -56,7 +56,7 @@ type Teller struct {
 // slot is the hook state of one service. Its fields are guarded by Teller.mu.
 type slot struct {
 	facts *Facts // nil until the first See
-	// ahead is what is about to happen. leaves reports that the primary role is being given up.
+	// ahead lists the imminent operations. leaves reports that the primary role is being given up.
 	ahead  notice
 	leaves bool
 	lines  []*line
@@ -163,8 +163,8 @@ func (s *slot) now() Facts {
 	return now
 }
 
-// wakeHooks wakes every line, and cancels any hook that is reporting a primary role since lost.
-// t.mu is held.
+// wakeHooks wakes every hook's goroutine, and cancels any hook that is still reporting a primary
+// role that has since been lost. t.mu is held.
 func (s *slot) wakeHooks() {
 	if s.facts == nil {
 		return
@@ -217,7 +217,7 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 	}
 }
 
-// awaitHooks waits up to limit until no line has a pending event. If end is set, it then cancels
+// awaitHooks waits up to limit until no hook has a pending event. If end is set, it then cancels
 // the hooks that are still running.
 func (t *Teller) awaitHooks(ctx context.Context, s *slot, limit time.Duration, end bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -344,7 +344,8 @@ func (t *Teller) runHook(ctx context.Context, name string, s *slot, l *line, e E
 // checkEvery is the interval of OnCheck.
 const checkEvery = 5 * time.Second
 
-// check runs the hook for OnCheck if the service is the primary, and the hook has been told so.
+// check runs the hook for OnCheck if the service is the primary and the hook has been notified of
+// that.
 func (t *Teller) check(ctx context.Context, name string, s *slot, l *line) {
 	run, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -66,8 +66,8 @@ func (r Root) checkUnshared(ctx context.Context, p model.Package) error {
 	return nil
 }
 
-// mayShare reports whether a database of other may run from a package that own asks for. A release
-// tarball in use there proves nothing, because only that instance's agent knows of it.
+// mayShare reports whether a database of the instance other may use a package that the instance own
+// requests. Only that instance's agent knows whether it runs a release tarball instead.
 func mayShare(own, other config.Config, name string) bool {
 	for _, a := range own.All() {
 		for _, b := range other.All() {

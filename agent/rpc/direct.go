@@ -14,7 +14,7 @@ import (
 type Direct interface {
 	// Challenge begins a failsafe confirmation. Only a primary that holds its lease answers.
 	Challenge(context.Context) (Challenge, error)
-	// Confirm tells the primary that the caller takes no part in a failover for a while.
+	// Confirm promises the primary that the caller will not take part in a failover for a while.
 	Confirm(context.Context, ConfirmRequest) error
 	// Observe returns the status of one database.
 	Observe(context.Context, ObserveRequest) (model.Instance, error)

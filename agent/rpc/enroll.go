@@ -170,7 +170,7 @@ func enrollAt(ctx context.Context, token identity.Token, address string, req Enr
 	return reply, err
 }
 
-// connected waits for the handshake.
+// connected waits until the TLS handshake has finished.
 func connected(ctx context.Context, conn *grpc.ClientConn, last *failure) error {
 	for conn.Connect(); ; {
 		state := conn.GetState()

@@ -11,8 +11,8 @@ import (
 	"ferryman/model"
 )
 
-// Inviter tells the holder of an unused join token how to configure its host. A Peer may implement
-// it. The call needs no certificate, and does not use the token up.
+// Inviter gives the holder of an unused join token the configuration for its host. A Peer may
+// implement it. The call needs no certificate and does not consume the token.
 type Inviter interface {
 	Invite(context.Context, InviteRequest) (Invitation, error)
 }
@@ -21,7 +21,7 @@ type Inviter interface {
 type InviteRequest struct {
 	TokenID string `json:"tokenID"`
 	Proof   []byte `json:"proof"`
-	// Name is that of the new node.
+	// Name is the new node's name.
 	Name string `json:"name"`
 	// SecretsProof also asks for the secrets that services of the given Tiers need.
 	SecretsProof []byte   `json:"secretsProof,omitempty"`

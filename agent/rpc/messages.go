@@ -71,7 +71,8 @@ type JoinRequest struct {
 	Starting bool `json:"starting,omitempty"`
 	// LastIndex is the end of the node's Raft log. Older agents send zero.
 	LastIndex uint64 `json:"lastIndex,omitempty"`
-	// Held is the address at which this very host ran as the member, if it can prove that.
+	// Held is the address at which this host last ran as the member, if it can prove that it is not
+	// a clone.
 	Held string `json:"held,omitempty"`
 	// Confirmed is set if the host at the member's previous address is known to be gone.
 	Confirmed bool `json:"confirmed,omitempty"`

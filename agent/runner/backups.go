@@ -23,7 +23,7 @@ const maxBackupNotes = 8
 
 // backupLane lets one backup or restore step at a time use the engines, and holds its progress.
 type backupLane struct {
-	// turn is held for as long as the engine works, which can be longer than the step.
+	// turn is locked while the engine works, which can outlast the step.
 	turn chan struct{}
 
 	mu       sync.Mutex
@@ -35,7 +35,7 @@ type backupLane struct {
 const storageTimeout = 30 * time.Second
 
 // awaitStorage fails if opening dir hangs, as on a network file system whose server is down. An
-// engine would keep the turn for as long, and so keep the node from using the other repository.
+// engine that hung there would hold the backup lane and block the other repository.
 func (l *backupLane) awaitStorage(ctx context.Context, dir string) error {
 	l.mu.Lock()
 	opened, pending := l.opening[dir]
@@ -235,8 +235,8 @@ func (r *Runner) checkHasNoBackups(ctx context.Context, s model.Step, second boo
 	return nil
 }
 
-// ServeBackup has the engine serve a stream for another node's step. The caller must have checked
-// that the step is committed and open, and that the stream comes from its node.
+// ServeBackup lets the engine serve a stream for another node's step. The caller must have checked
+// that the step is committed and open, and that the stream comes from the step's node.
 func (r *Runner) ServeBackup(ctx context.Context, s model.Step, stream io.ReadWriter) error {
 	if s.Args.Major != nil {
 		return r.serveMajor(ctx, s, stream)
@@ -350,14 +350,15 @@ func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Backup
 	return nil
 }
 
-// expireBackups decides by the whole catalog, of which the leader knows only the newest part.
+// expireBackups applies the retention policy to the whole catalog. The leader knows only its newest
+// part.
 func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, args model.BackupArgs) error {
 	catalog, err := e.ListBackups(ctx, job)
 	if err != nil || catalog.Newest() == nil {
 		return err
 	}
 	n := catalog.Expired(args.Cutoff, cmp.Or(args.Keep, catalog.Newest().ID))
-	// The period of a damaged backup is restored from the one before it.
+	// A restore to a time after a damaged backup needs the preceding backup.
 	known := model.BackupState{Catalog: catalog, Damaged: job.Damaged}
 	for n > 0 && (known.Suspect(n) || catalog.Backups[n].Incremental) {
 		n--

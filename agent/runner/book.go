@@ -40,8 +40,8 @@ type selection struct {
 	StartID string `json:"startID,omitempty"`
 }
 
-// entry is the record of one attempt. Its outcome is StatusRunning from before it begins until
-// after it ended, also across a crash.
+// entry records one attempt. Its outcome is StatusRunning from before the attempt starts until its
+// result is recorded, even across a crash.
 type entry struct {
 	Step    uint64        `json:"step"`
 	Op      model.Op      `json:"op"`

@@ -12,7 +12,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// Units is what the runner uses of systemd.Units.
+// Units is the subset of systemd.Units that the runner uses.
 type Units interface {
 	Start(ctx context.Context, u systemd.Unit) error
 	Stop(ctx context.Context, name string) error
@@ -22,7 +22,7 @@ type Units interface {
 	Changed() <-chan struct{}
 }
 
-// Store is what the runner uses of install.Store, where its methods are described.
+// Store is the subset of install.Store that the runner uses.
 type Store interface {
 	Stage(ctx context.Context, engine, version string, r model.Release) (install.Installed, error)
 	List(engine string) ([]install.Installed, error)

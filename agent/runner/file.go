@@ -12,16 +12,16 @@ import (
 
 // File stores the journal.
 type File interface {
-	// Load returns what was saved last, or an error that is fs.ErrNotExist.
+	// Load returns the last saved content, or an error that matches fs.ErrNotExist.
 	Load() ([]byte, error)
-	// Save replaces the content, durably and in one step.
+	// Save replaces the content atomically and durably.
 	Save(content []byte) error
 	// SetAside saves a copy of corrupt content and returns its location.
 	SetAside(content []byte) (where string, err error)
 }
 
-// OpenFile returns the File at path. Its directory must exist; whoever owns the directory's lock is
-// the only writer.
+// OpenFile returns the File at path. Its directory must exist, and only the holder of the
+// directory's lock may write it.
 func OpenFile(path string) File { return file(path) }
 
 type file string
@@ -37,8 +37,7 @@ func (f file) SetAside(content []byte) (string, error) {
 	return where, atomicfile.Write(where, content, 0o600)
 }
 
-// maxLog is how much of a log goes into the reason of a failed start: reasons are committed in
-// Raft.
+// maxLog limits the log excerpt in the error of a failed start, which is committed to the Raft log.
 const maxLog = 2 << 10
 
 // LogTail returns the last lines of the log at path, at most 2 KiB, or "" when it cannot be read.

@@ -198,7 +198,7 @@ func (j *journal) problems() []string {
 	return out
 }
 
-// outcomes is described at journalState.
+// outcomes calls journalState.outcomes.
 func (j *journal) outcomes(n int) []model.Outcome {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -67,7 +67,7 @@ func (r *Runner) major(ctx context.Context, s model.Step) (e effect, err error) 
 	return e, err
 }
 
-// serveMajor has the engine send its files for another node's step.
+// serveMajor lets the engine send its files for another node's step.
 func (r *Runner) serveMajor(ctx context.Context, s model.Step, stream io.Writer) error {
 	_, engine, err := r.majorEngine(s)
 	if err == nil {

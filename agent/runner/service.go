@@ -99,7 +99,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	return effect{exit: model.ExitAbnormal, reason: w.describeExit(now.Unit)}, nil
 }
 
-// bringUp starts the unit, and returns when the database answers.
+// bringUp starts the unit and waits until the database responds.
 func (w *watcher) bringUp(ctx context.Context, home string) error {
 	sig, err := dbhooks.StopSignal(w.svc.Engine.Traits())
 	if err != nil {

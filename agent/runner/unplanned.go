@@ -37,7 +37,7 @@ func (w *watcher) beginUnplanned(ctx context.Context) (_ context.Context, end fu
 	}, nil
 }
 
-// cancelUnplanned makes way for a step.
+// cancelUnplanned cancels the service's unplanned work so that a step can run.
 func (w *watcher) cancelUnplanned() {
 	work := w.unplanned.Load()
 	if work == nil {

@@ -28,8 +28,8 @@ func (r *Runner) upkeep(ctx context.Context, s model.Step) (effect, error) {
 	return w.runUpkeep(ctx, *s.Args.Upkeep)
 }
 
-// runUpkeep has the engine run a task, and then observes the service, so that the task is no longer
-// reported by the time its outcome is.
+// runUpkeep runs an engine task and then observes the service, so that the status no longer lists
+// the task when its outcome is reported.
 func (w *watcher) runUpkeep(ctx context.Context, task model.Upkeep) (effect, error) {
 	defer func() { _, _ = w.freshStatus(ctx) }() // it fails only if ctx is done
 	args := model.Args{Upkeep: &task}
@@ -47,8 +47,8 @@ func (w *watcher) runUpkeep(ctx context.Context, task model.Upkeep) (effect, err
 type pendingTasks map[string]time.Time
 
 // runUnplanned runs the tasks that cannot wait for a step: all of them if the cluster's state
-// format has no upkeep steps, and otherwise the urgent ones for which none has come. It returns the
-// tasks that are still waiting.
+// format has no upkeep steps, and otherwise the urgent ones that the leader has not planned in
+// time. It returns the tasks that are still waiting.
 func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pendingTasks {
 	tasks := w.status().Instance.Upkeep
 	if len(tasks) == 0 {

@@ -285,8 +285,8 @@ func (w *watcher) describeUnobservable(err error) model.Instance {
 	return in
 }
 
-// objectionLifetime is how long a server that does not respond keeps what it last said against a
-// stop or a rebuild. A brief stall must not void that, and a hang must not make it permanent.
+// objectionLifetime is how long an unresponsive server's last objections to a stop or a rebuild
+// stay valid. A brief stall must not clear them, and a hang must not make them permanent.
 const objectionLifetime = time.Minute
 
 // interpret interprets the engine's reply. If the server did not respond, which a missing version

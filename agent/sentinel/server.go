@@ -48,7 +48,7 @@ type Server struct {
 	clients map[*client]bool
 }
 
-// New returns a server that knows nothing yet.
+// New returns a server without a topology.
 func New(cfg Config) *Server {
 	return &Server{cfg: cfg, began: time.Now(), clients: map[*client]bool{}}
 }
@@ -88,7 +88,7 @@ func (s *Server) known(ctx context.Context) (Topology, bool) {
 	return t, s.cfg.Vouch != nil && t.Self.Address == t.Primary.Address && s.cfg.Vouch(ctx)
 }
 
-// Serve answers on ln until ctx ends.
+// Serve serves clients on ln until ctx is done.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) {
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -116,7 +116,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) {
 	}
 }
 
-// serveClient answers one client until it leaves.
+// serveClient serves one client until it disconnects.
 func (s *Server) serveClient(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()

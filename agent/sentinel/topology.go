@@ -20,7 +20,7 @@ type Topology struct {
 	Name string `json:"name"`
 	// Epoch is the primary's epoch.
 	Epoch uint64 `json:"epoch"`
-	// Self is the node that answers; its Address is that of its database, if it has one.
+	// Self is the local node. Its Address is the address of its database, if it has one.
 	Self Instance `json:"self"`
 	// Primary is the last known primary. Its Address is empty if none is known.
 	Primary Instance `json:"primary"`

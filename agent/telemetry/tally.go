@@ -70,7 +70,7 @@ func (t *Tally) Collect(out chan<- prometheus.Metric) {
 	t.steps.Collect(out)
 }
 
-// Observe counts what is new in s, which must not be older than the previous state.
+// Observe counts the new events in s, which must not be older than the previous state.
 func (t *Tally) Observe(s model.State) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -34,7 +34,7 @@ func (p *page) topology(r model.Report) {
 	if t == nil {
 		return
 	}
-	// A service whose agent is away still counts while the database has contact with it.
+	// A service whose agent is unreachable still counts while the database has contact with it.
 	countUp := func(placements []model.Placement) (up float64) {
 		for _, placement := range placements {
 			svc, observed := r.View.Observed(placement)

@@ -54,8 +54,8 @@ func Run(ctx context.Context, program, argument string, env []string, input []by
 	return out.b.Bytes(), nil
 }
 
-// Tell is like Run for a program whose output is meant for people. It returns the last 4 KiB of
-// standard output and standard error combined.
+// Tell is like Run for a program with human-readable output. It returns the last 4 KiB of standard
+// output and standard error combined.
 func Tell(ctx context.Context, program string, arguments, env []string, input []byte) (said string, err error) {
 	both := child.Tail{Limit: maxReason}
 	err = run(ctx, program, arguments, env, input, &both, &both)

@@ -21,7 +21,7 @@ import (
 	"ferryman/model"
 )
 
-// TestPasswordRotationUnderLoad follows docs/redis/getting-started.md, "Rotate the password", exactly,
+// Follows docs/redis/getting-started.md, "Rotate the password", exactly,
 // while a client writes: no write fails, and afterwards only the new password is let in, by
 // replicas and after a restart too.
 func TestPasswordRotationUnderLoad(t *testing.T) {

@@ -122,7 +122,7 @@ func (f *findings) rollout(r *Rollout) {
 	f.add(health, "rollout-"+string(r.Status), "", text, "ferryman rollout status")
 }
 
-// major adds the phase of a major upgrade. attention adds a way back that is not complete.
+// major adds the phase of a major upgrade. An incomplete rollback path is reported by attention.
 func (f *findings) major(r model.Report) {
 	m, phase := r.State.Major, render.MajorPhase(r)
 	switch {

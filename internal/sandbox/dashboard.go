@@ -18,7 +18,7 @@ const (
 // DashboardURL returns the address of the api-server's dashboard.
 func (s *Cluster) DashboardURL() string { return "http://" + s.Address + fleet.PathDashboard }
 
-// pause gives a person time to follow the demo, after the given number of scenarios.
+// pause gives the viewer time to follow the demo, after the given number of scenarios.
 func (p *Session) pause(ctx context.Context, finished int) {
 	switch {
 	case !p.view.live || finished == 0:

@@ -68,7 +68,7 @@ func (a Apt) withoutMainCluster(ctx context.Context, p model.Package, command fu
 }
 
 // withoutAdopted returns the cached files of p without the shared packages that a newer server has
-// taken over since. Their cached versions would be downgrades that remove that server.
+// since upgraded. Installing their cached versions would remove that server.
 func (m Manager) withoutAdopted(ctx context.Context, p model.Package, files []KeptFile) ([]KeptFile, error) {
 	if !debianServer.MatchString(p.Name) {
 		return files, nil

@@ -19,7 +19,7 @@ type File struct {
 	fault   func(save int) Fault
 }
 
-// Fault is what happens at one write.
+// Fault is the result of one write.
 type Fault int
 
 // A write succeeds, fails and leaves the old content, or fails although the new content is there (a
@@ -59,7 +59,7 @@ func (f *File) Aside() [][]byte {
 	return slices.Clone(f.aside)
 }
 
-// Load is described at runner.File.
+// Load implements runner.File.
 func (f *File) Load() ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -69,7 +69,7 @@ func (f *File) Load() ([]byte, error) {
 	return slices.Clone(f.content), nil
 }
 
-// Save is described at runner.File.
+// Save implements runner.File.
 func (f *File) Save(content []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -87,7 +87,7 @@ func (f *File) Save(content []byte) error {
 	return nil
 }
 
-// SetAside is described at runner.File.
+// SetAside implements runner.File.
 func (f *File) SetAside(content []byte) (string, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 
 // Timeline is one failover or switchover.
 type Timeline struct {
-	// Seq is that of its first event.
+	// Seq is the sequence number of the first event.
 	Seq uint64 `json:"seq"`
 	// Kind is "failover" or "switchover".
 	Kind string `json:"kind"`
@@ -99,7 +99,8 @@ func timelines(s model.State, events []model.Event) []Timeline {
 		}
 	}
 	if n := len(all); n > 0 && s.Failover == nil && s.Switchover == nil {
-		// A failover leaves the state when it has chosen a node, which is promoted afterwards.
+		// A failover is removed from the state once it has chosen a node, before that node is
+		// promoted.
 		if last := &all[n-1]; last.To == "" || last.Kind == kindSwitchover {
 			last.end(last.Steps[len(last.Steps)-1].Time, unfinished)
 		}

@@ -2,7 +2,7 @@
 // times do not reveal. It sees only the writers on this host.
 package dirwatch
 
-// State is the last thing that was seen to happen to a file.
+// State is the last observed event for a file.
 type State int
 
 const (

@@ -2,7 +2,7 @@
 
 package dirwatch
 
-// Follow learns nothing on this system.
+// Follow does nothing on this system.
 func (w *Watch) Follow(string) {}
 
 // Close ends the watch.

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// watchEvery is how often a Watcher looks for new names and asks again for failing ones.
+	// watchEvery is how often a Watcher looks for new names and retries failing ones.
 	watchEvery = 2 * time.Second
-	// refreshEvery is how often it asks for the others.
+	// refreshEvery is how often it resolves the other names again.
 	refreshEvery = 30 * time.Second
 )
 

@@ -23,7 +23,7 @@ type MajorProgress struct {
 	// Change names the two versions.
 	Change string `json:"change"`
 	Phase  Cell   `json:"phase"`
-	// Reserve describes the reserve and the way back, once the upgrade is committed.
+	// Reserve describes the reserve and the rollback path, once the upgrade is committed.
 	Reserve Cell `json:"reserve,omitzero"`
 	// Next names the commands that end the upgrade, while it waits with its reserve.
 	Next string `json:"next,omitempty"`
@@ -121,8 +121,8 @@ func (r report) reserveCommands() string {
 		"; `ferryman rollout release-reserve` makes the upgrade final"
 }
 
-// reserve describes the reserve, if there is one. The Attention section has the reason why the way
-// back is not complete.
+// reserve describes the reserve, if there is one. The Attention section says why a rollback would
+// be incomplete.
 func (r report) reserve() text {
 	w := r.WayBack()
 	if w == nil {
@@ -138,7 +138,7 @@ func (r report) reserve() text {
 	return text{kept + "the way back is complete", green}
 }
 
-// majorProblems returns the rows of the Attention section that concern the way back. Until the
+// majorProblems returns the rows of the Attention section that concern the rollback. Until the
 // upgrade has finished, the reserve is expected to be still starting.
 func (r report) majorProblems() (rows [][]text) {
 	m, w := r.State.Major, r.WayBack()
@@ -159,8 +159,8 @@ func (r report) majorProblems() (rows [][]text) {
 	return rows
 }
 
-// since says since when the way back is incomplete, as a suffix. The leader may not have recorded
-// that yet.
+// since returns a suffix with the time since which a rollback would be incomplete. The leader may
+// not have recorded that yet.
 func (r report) since(w *model.WayBack) string {
 	if w.Since.IsZero() {
 		return ""

@@ -71,8 +71,8 @@ func (r report) findings(p *page) {
 	p.table("  ", nil, rows)
 }
 
-// collectFindings returns one kind of finding without repetitions. Each names its nodes if located
-// is set, or if it is not the primary's.
+// collectFindings returns the distinct findings of one kind. A finding names its nodes if located
+// is set or the primary did not report it.
 func (r report) collectFindings(kind func(model.MajorFindings) []string, located bool) (lines []string) {
 	m, nodes := r.State.Major, map[string][]string{}
 	for _, member := range r.members() {

@@ -119,7 +119,7 @@ func (r report) replicationMode() string {
 	view := r.View.Nodes[s.Primary.Node]
 	svc, _ := view.Status.Service(s.Primary.Slot)
 	in := svc.Instance
-	// An operator can override the setting, and during a pause the state does not follow.
+	// An operator can override the setting, and the state is not updated during a pause.
 	turnedOff := view.Reachable && in.Writable && in.Unobservable == "" && in.SyncReplicas == 0
 	switch n := s.Primary.SyncReplicas; {
 	case turnedOff && s.Accepted.Document.Database.Guarantees() > 0:

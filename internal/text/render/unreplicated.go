@@ -7,8 +7,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// UnreplicatedWarnings says how the pending rollout treats what only the primary has. If found is
-// not empty, it replaces the primary's report of that.
+// UnreplicatedWarnings says how the pending rollout treats data that only the primary has. If found
+// is not empty, it is used instead of the primary's report.
 func UnreplicatedWarnings(r model.Report, found ...string) []string {
 	s := r.State
 	primary, _ := r.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)

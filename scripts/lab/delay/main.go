@@ -1,7 +1,7 @@
 //go:build linux
 
-// Command delay is a slow cable: it passes every frame on from one network interface to another,
-// and back, a while after it came. Not every kernel has netem, which does the same.
+// Command delay forwards frames between two network interfaces, in both directions, after a fixed
+// delay. It replaces netem, which not every kernel has.
 //
 //	delay DURATION INTERFACE INTERFACE
 package main
@@ -53,13 +53,13 @@ type frame struct {
 	bytes []byte
 }
 
-// Of linux/if_packet.h.
+// Constants from linux/if_packet.h.
 const (
 	withHeader     = 15 // PACKET_VNET_HDR: before a frame stands what is left to do of it, a checksum or its division, and that is passed on as well
 	ignoreOutgoing = 23 // PACKET_IGNORE_OUTGOING: what is sent here is not received here again
 )
 
-// open makes a socket for whole frames of an interface.
+// open opens a packet socket on an interface.
 func open(name string) (int, error) {
 	nic, err := net.InterfaceByName(name)
 	if err != nil {

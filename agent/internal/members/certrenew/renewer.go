@@ -141,7 +141,7 @@ func (r *Renewer) updateStatus() time.Duration {
 	id := r.Identity
 	c := certificate{node: r.Node, external: id.Foreign(), issuer: id.Above(), dir: r.Dir, failure: r.failure}
 	c.notBefore, c.notAfter = id.Life()
-	// Ask what a peer with this node's state would do once the certificate has expired.
+	// Check whether a peer with this node's state would accept the certificate after its expiry.
 	expired := identity.Shown{Peer: id.Self(), Key: id.Key(), Doubt: identity.ErrExpired, Called: true}
 	c.rejected = r.Members.Judge(expired) != nil
 	current := c.status(time.Now())
@@ -193,8 +193,8 @@ func (r *Renewer) activateNextKey(s model.State) {
 	r.Log.Info("switched to this node's new key")
 }
 
-// Recorded reports whether self, this node's member record, has all the keys that it should have,
-// and says whether an external CA may replace them. Older agents omitted that for the first node.
+// Recorded reports whether this node's member record, self, has all of its keys and records whether
+// an external CA may replace them. Older agents omitted that for the bootstrap node.
 func (r *Renewer) Recorded(s model.State, self model.Member) bool {
 	announced := s.Renewal == nil || s.Renewal.Use || self.Next != ""
 	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == model.WantLeaving

@@ -11,7 +11,8 @@ import (
 	"ferryman/internal/host/proc"
 )
 
-// hostFile names the address at which the member last ran from this very directory.
+// hostFile records the address at which the member last ran from this directory, as opposed to a
+// copy of it.
 const hostFile = "host"
 
 // identify returns a text that no copy of dataDir shares: another machine has another boot ID, and
@@ -26,7 +27,7 @@ func identify(dataDir string) (string, error) {
 	return fmt.Sprintf("%s %d %d ", boot, dir.Dev, dir.Ino), err
 }
 
-// RecordHost notes that this host, and no copy of it, is the member at address.
+// RecordHost records that this host, and not a clone of it, is the member at address.
 func RecordHost(dataDir, address string) error {
 	id, err := identify(dataDir)
 	if err != nil || HeldAddress(dataDir) == address {

@@ -1,4 +1,4 @@
-// Package invitation tells a new host how to configure itself, and hands it the database's secrets.
+// Package invitation gives a new host its configuration and the database's secrets.
 package invitation
 
 import (

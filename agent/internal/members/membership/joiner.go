@@ -39,17 +39,18 @@ type Joiner struct {
 	Keys     *certrenew.Renewer
 	Seeds    Seeds
 	Self     model.Member
-	// Contacts starts as what was on disk. Only Run may use it afterwards.
+	// Contacts is initially the saved contact list. Only Run may use it afterwards.
 	Contacts        contacts.List
 	DataDir, TLSDir string
 	BootID, Version string
 	// Depart begins to stop the database permanently, and can be repeated.
 	Depart func(reason string) error
-	// Fail ends the agent and leaves the database alone.
+	// Fail stops the agent and leaves the database running.
 	Fail func(error)
 	// CaughtUp reports whether this agent has had a leader since it started.
 	CaughtUp func() bool
-	// Elsewhere are the addresses of other hosts to which this node's own address leads or has led.
+	// Elsewhere lists the non-local addresses to which this node's address resolves or has
+	// resolved.
 	Elsewhere []string
 	// Held is what contacts.HeldAddress returned when the agent started.
 	Held  string
@@ -73,7 +74,7 @@ func (j *Joiner) Keyring() string {
 	return digest
 }
 
-// differs reports whether two member records disagree on what the node says about itself.
+// differs reports whether two member records differ in the fields that the node itself reports.
 func differs(a, b model.Member) bool {
 	return a.Name != b.Name || a.Address != b.Address || a.Zone != b.Zone || a.Witness != b.Witness ||
 		a.LeaveOnTerminate != b.LeaveOnTerminate ||
@@ -271,7 +272,8 @@ func (j *Joiner) requestJoin(ctx context.Context) (rpc.JoinReply, error) {
 		var notLeader rpc.NotLeader
 		if errors.As(err, &notLeader) && notLeader.Leader.Address != "" {
 			if notLeader.Leader.Keys != "" && len(j.Group.Raft.Configuration()) == 0 {
-				// The leader may be newer than a new node's contacts, who vouch for it.
+				// The leader may be missing from a new node's contacts. The contact that redirected
+				// to it vouches for it.
 				j.Members.Admit(append(slices.Clone(j.Contacts.Members), notLeader.Leader)...)
 			}
 			p = rpc.Place{Name: notLeader.Leader.Name, Address: notLeader.Leader.Address}

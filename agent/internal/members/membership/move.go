@@ -85,8 +85,8 @@ func isFenced(s model.State, view model.View) bool {
 		view.Lease.Epoch == s.Primary.Epoch && view.Lease.Quiet.Std() >= lease.Over()
 }
 
-// checkMove returns nil if the leader may record the addresses in req, an error of type copied if
-// it never may, and otherwise why the node has to try again.
+// checkMove returns nil if the leader may record the addresses in req. It returns an error of type
+// copied if the node is a clone, and any other error if the node should retry.
 func (srv *Server) checkMove(ctx context.Context, old model.Member, req rpc.JoinRequest, key string) error {
 	if evidence, ok := srv.refused.Load(req.BootID); ok { // an older agent keeps trying
 		return evidence.(copied)

@@ -72,8 +72,9 @@ func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
 	}
 }
 
-// recordHost keeps the proof for a later move, and reports whether it is done. It is called while
-// the member's record is current, but a copy with an unchanged configuration may be its own leader.
+// recordHost saves the proof of identity for a later move, and reports whether it is done. A
+// current member record is not enough, because a clone with an unchanged configuration may be its
+// own leader.
 func (j *Joiner) recordHost() bool {
 	leader := model.NodeID(j.Group.Raft.Status().LeaderID)
 	if !j.CaughtUp() || leader == "" || leader == j.Self.ID && len(j.Elsewhere) > 0 {
@@ -85,7 +86,7 @@ func (j *Joiner) recordHost() bool {
 	return true
 }
 
-// giveWay ends an agent that the leader has found to be the second of its member.
+// giveWay stops an agent that the leader has identified as a duplicate of a member.
 func (j *Joiner) giveWay(ctx context.Context, evidence string) {
 	err := contacts.MarkCopy(j.DataDir, evidence)
 	if !j.CaughtUp() { // a copy's database.address may still lead to the original's database
@@ -96,8 +97,8 @@ func (j *Joiner) giveWay(ctx context.Context, evidence string) {
 	j.depart(ctx, evidence)
 }
 
-// announce tells the members that know no leader where this one is. They reject its Raft messages
-// while they have its former address.
+// announce sends this node's new address to the members that have no leader. They reject its Raft
+// messages while they have its former address.
 func (j *Joiner) announce(ctx context.Context) {
 	if _, leads := j.Group.Raft.Leader(); !leads {
 		return

@@ -255,7 +255,8 @@ func (r *Recovery) Apply(by string) (copied string, err error) {
 	if err := contacts.Write(r.cfg.DataDir, contacts.List{LeaseTTL: contacts.LeaseTTL(r.State)}); err != nil {
 		return copied, fmt.Errorf("cannot reset the saved member list: %w", err)
 	}
-	// The operator has chosen this host, whatever its address. Failing that, it will ask again.
+	// The operator has chosen this host, whatever its address. If this write fails, the agent will
+	// ask for confirmation again.
 	_ = contacts.RecordHost(r.cfg.DataDir, r.State.Members[r.Self].Address)
 	cc := cluster.NewConfig()
 	cc.ID, cc.Address = string(r.Self), r.cfg.Node.Address

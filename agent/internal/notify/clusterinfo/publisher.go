@@ -176,7 +176,7 @@ func fromState(s model.State, self model.NodeID, service string) dbhooks.Cluster
 	return info
 }
 
-// standbySource returns what a standby cluster follows, or nil if this is none.
+// standbySource returns the replication source of a standby cluster, or nil for any other cluster.
 func standbySource(s model.State, secretsDir string) *dbhooks.StandbySource {
 	if s.Standby == nil {
 		return nil

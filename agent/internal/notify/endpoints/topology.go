@@ -12,8 +12,8 @@ import (
 	"ferryman/model"
 )
 
-// topology returns what clients may know of s. It returns false until the primary has been seen to
-// accept writes.
+// topology returns the topology in s for clients. It returns false until the primary has been seen
+// to accept writes.
 func topology(s model.State, self model.NodeID, cfg config.Database) (sentinel.Topology, bool) {
 	p := s.Primary
 	if p.Epoch == 0 || p.History == "" {

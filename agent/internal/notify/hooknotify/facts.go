@@ -17,9 +17,9 @@ func isSwitchingOver(s model.State, id model.NodeID, slot string) bool {
 	return sw != nil && sw.From == id && sw.Slot == slot && !sw.Committed && sw.Back == ""
 }
 
-// isStoppedForMajor reports whether a major upgrade, or its undo, has the primary stopped or is
-// about to. Hooks see that as a switchover that lasts until some node accepts writes, so that those
-// which hold clients back work for both.
+// isStoppedForMajor reports whether a major upgrade, or its undo, has stopped the primary or is
+// about to. Hooks see this as a switchover that lasts until a node accepts writes, so hooks that
+// pause clients work for both.
 func isStoppedForMajor(s model.State, id model.NodeID, in model.Instance) bool {
 	m := s.Major
 	return m != nil && m.Source == id && m.Epoch == s.Primary.Epoch && !m.Fenced.IsZero() &&
@@ -38,7 +38,7 @@ func isUpdating(s model.State, id model.NodeID, slot string) bool {
 	return ok && p.Part == model.PartDatabase && (p.Service == "" || p.Service == slot)
 }
 
-// serviceFacts returns what hooks may know of a service, or false if it has not been observed yet.
+// serviceFacts returns a service's state for hooks, or false if it has not been observed yet.
 func serviceFacts(s model.State, id model.NodeID, svc model.ServiceStatus) (hooks.Facts, bool) {
 	singlePrimary := svc.Traits.Primaries == 1
 	if svc.Instance.Reason == runner.NotObserved || singlePrimary && s.Primary.Epoch == 0 {

@@ -94,7 +94,7 @@ func boundHost(lines []conf.Directive) string {
 	return strings.TrimPrefix(bind.Args[0], "-")
 }
 
-// examine reports what a server holds that runs with its package's configuration.
+// examine describes the data of a server that runs with its package's configuration.
 func examine(ctx context.Context, cfg dbhooks.Config, exists func(path string) bool) engine.Content {
 	c := engine.Content{Kind: engine.PrimaryData, KeptSettings: map[string]string{option.Connect: cfg.Address}}
 	for _, name := range []string{conf.RDBName, conf.AOFDir, aof.OldName} {

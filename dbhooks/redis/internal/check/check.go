@@ -61,8 +61,8 @@ func (k *Checker) Preflight(ctx context.Context, db *local.Conn, st datadir.Stat
 	if result.Blockers = append(result.Blockers, wrong...); err != nil || len(result.Blockers) > 0 {
 		return result, err
 	}
-	// New parameters rarely need a restart, and may be an urgent fix. With the same ones, a restart
-	// is all that can be meant.
+	// New parameters rarely need a restart, and may be an urgent fix. If they are unchanged, the
+	// preflight must be for a restart.
 	current, err := k.dir.Parameters()
 	if err == nil && in.Master() && !st.Fenced && (newVersion || maps.Equal(current, args.Parameters)) {
 		// Status warns of users that cannot be compared.

@@ -90,7 +90,8 @@ func (in Fields) Streaming() bool {
 // WritableReplica reports whether an operator has turned replica-read-only off.
 func (in Fields) WritableReplica() bool { return in["slave_read_only"] == "0" }
 
-// Upstream returns the configured primary's address, or "" for a primary or a replica of nobody.
+// Upstream returns the configured primary's address, or "" for a primary or a replica of the
+// placeholder address.
 func (in Fields) Upstream() string {
 	addr := net.JoinHostPort(in["master_host"], in["master_port"])
 	if in.Master() || addr == conf.Nobody {

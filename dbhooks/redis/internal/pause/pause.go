@@ -87,7 +87,7 @@ func (r *Recorder) lastRole(st datadir.State, cluster dbhooks.ClusterInfo) Role 
 	if role.Final || at.Before(changed(FileName)) || at.Before(changed(dbhooks.ClusterInfoFile)) {
 		return role
 	}
-	// The generated file replicates from nobody; anything else is from CONFIG REWRITE.
+	// The generated file names a placeholder primary; any other comes from CONFIG REWRITE.
 	if lines, err := conf.Read(filepath.Join(r.cfg.Dir, conf.FileName)); err == nil && len(lines) > 0 {
 		d, replica := conf.Last(lines, "replicaof")
 		if !slices.Equal(d.Args, []string{conf.NobodyHost, conf.NobodyPort}) {

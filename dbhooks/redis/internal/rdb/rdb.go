@@ -43,7 +43,7 @@ const (
 // signature matches the beginning of an RDB file. Valkey has its own from version 9.
 var signature = regexp.MustCompile(`^(REDIS|VALKEY)[0-9]+$`)
 
-// ReadPlace reads a place from a snapshot's header.
+// ReadPlace reads the replication ID and offset from a snapshot's header.
 func ReadPlace(r *bufio.Reader) (model.Place, error) {
 	header, err := ReadHeader(r)
 	if err != nil {

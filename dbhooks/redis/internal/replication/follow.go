@@ -195,8 +195,8 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 	return result, db.SaveState(st)
 }
 
-// preservedEarlier returns where a failed clone has preserved the data, if the same process has
-// since accepted only those of the same source, or "". A copy for each attempt would fill the disk.
+// preservedEarlier returns where a failed clone preserved the data, if the process has since
+// received data only from the same source, or "". A copy for each attempt would fill the disk.
 func (m *Manager) preservedEarlier(st datadir.State, in info.Fields, from string) string {
 	m.mu.Lock()
 	path := m.preserved

@@ -49,7 +49,7 @@ var (
 		`Successful partial resync`)
 	failure = regexp.MustCompile(`(?i)fatal|fail|error|can't|cannot|could not|unable|abort|invalid|` +
 		`crashed|out of memory|unknown command`)
-	// noise includes the attempts of a read-only server to replicate from nobody.
+	// noise includes a read-only server's attempts to replicate from the placeholder address.
 	noise = regexp.MustCompile(`WARNING|Error condition on socket|[Cc]heck (server )?logs|` +
 		`Fatal error loading the DB: Invalid`)
 	// damagedData matches errors that no other version, module or setting would avoid.

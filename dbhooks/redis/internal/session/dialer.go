@@ -125,8 +125,8 @@ func SourceHost(ctx context.Context, host string) string {
 	return host
 }
 
-// nameSource undoes SourceHost in a replica's INFO. Once the name has moved, the address remains,
-// so that the replica is seen to follow the wrong server.
+// nameSource undoes SourceHost in a replica's INFO. If the name now resolves elsewhere, the IP
+// address is kept, which shows that the replica follows the wrong server.
 func (d *Dialer) nameSource(in info.Fields) {
 	ip, err := netip.ParseAddr(in["master_host"])
 	if err != nil || in.Upstream() == "" {
