@@ -26,7 +26,7 @@ func TestPartlyWrittenFileIsNotServed(t *testing.T) {
 			r := healthy()
 			doc, _ := parseFile([]byte(served))
 			r.State.Accepted = &model.Accepted{Document: model.Document{Database: doc.Database}}
-			r.State.Rollout = &model.Rollout{} // an open one excuses the missing lease
+			r.State.Rollout = &model.Rollout{} // during a rollout, a missing lease is not a problem
 			s.report("orders", r)
 			header := s.do("GET /clusters/orders/status", "orders-secret", "").Header().Get(source.HeaderDesiredFile)
 			d0 := fleet.ParseDesired(header)

@@ -50,7 +50,7 @@ esac
 	if got, want := list(t, e), "n2:7440"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	list(t, e) // from memory
+	list(t, e) // served from the cache
 	orders, _ := os.ReadFile(filepath.Join(dir, "orders"))
 	want := `{"operation":"list"}
 {"operation":"create","name":"n1"}
@@ -59,7 +59,7 @@ esac
 {"operation":"remove","name":"n1","lost":true}
 {"operation":"list"}
 `
-	// The last list may be a second old on a slow machine, and asked for anew.
+	// On a slow machine, the cached list may have expired, which adds another call.
 	if got := string(orders); !strings.HasPrefix(got, want) {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -94,8 +94,8 @@ func TestExecFailures(t *testing.T) {
 	}
 }
 
-// When its time is over, the program ends with all that it started.
-func TestExecEndsWithItsContext(t *testing.T) {
+// On a timeout, the program and all its children are killed.
+func TestExecIsKilledOnCancel(t *testing.T) {
 	t.Parallel()
 	e, dir := script(t, "sleep 1000 & echo $! >pid.new; mv pid.new pid; wait")
 	ctx, cancel := context.WithCancel(t.Context())

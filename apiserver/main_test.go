@@ -14,8 +14,8 @@ import (
 	"ferryman/model"
 )
 
-// A process whose first thread ends is played before anything else: until then
-// that thread is the one which runs.
+// The "headless" mode simulates a process whose main thread has exited. It must run in init, where
+// the goroutine is still locked to the main thread.
 func init() {
 	if len(os.Args) == 2 && os.Args[1] == "headless" {
 		go func() {
@@ -26,8 +26,7 @@ func init() {
 	}
 }
 
-// TestMain lets the test binary be the agents that the process provisioner
-// starts.
+// TestMain lets the test binary act as the agents that the process provisioner starts.
 func TestMain(m *testing.M) {
 	switch os.Getenv("APISERVER_TEST_AGENT") {
 	case "obedient":
@@ -42,8 +41,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// agent starts a "database" that outlives it, notes each start in the file
-// starts, and does as its signals say.
+// agent starts a "database" that outlives it, records each start in the file "starts", and exits
+// according to the signal that it receives.
 func agent(stubborn bool) int {
 	dir, err := os.Getwd()
 	if err != nil {
@@ -81,7 +80,7 @@ func agent(stubborn bool) int {
 	}
 }
 
-// eventually waits for what other processes bring about.
+// eventually polls until ok returns true.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)

@@ -49,7 +49,7 @@ func list(t *testing.T, p apiserver.Provisioner) string {
 	return strings.Join(addresses, " ")
 }
 
-// starts is how often a host's agent came up.
+// starts returns how often a host's agent has started.
 func starts(p *apiserver.Process, name string) int {
 	raw, _ := os.ReadFile(filepath.Join(p.Base, name, "starts"))
 	return strings.Count(string(raw), "\n")
@@ -88,7 +88,7 @@ func database(t *testing.T, p *apiserver.Process, name string) int {
 	return pid
 }
 
-// runs tells whether a process that is not ours runs code.
+// runs reports whether a process is alive. It need not be a child of the test.
 func runs(pid int) bool {
 	raw, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -98,7 +98,7 @@ func runs(pid int) bool {
 	return state != "Z" && state != "X"
 }
 
-func TestProcessRestartsWhoDoesNotSayToStay(t *testing.T) {
+func TestProcessRestartsAgentByExitStatus(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
 	create(t, p, "n1", "n2", "n10")
@@ -113,11 +113,11 @@ func TestProcessRestartsWhoDoesNotSayToStay(t *testing.T) {
 		t.Errorf("starts: got %q", raw)
 	}
 
-	// One that ended with 0, and nobody asked it to, is wanted as well.
+	// An unrequested exit with status 0 also causes a restart.
 	kill(t, p.Agent("n1"), syscall.SIGTERM)
 	eventually(t, "n1 is started again", func() bool { return starts(p, "n1") == 3 && p.Agent("n1") != 0 })
 
-	// Another status, and a kill, are ends.
+	// After any other status, or a kill, the host stays down.
 	kill(t, p.Agent("n2"), syscall.SIGUSR2)
 	kill(t, p.Agent("n10"), syscall.SIGKILL)
 	eventually(t, "n2 and n10 are dead", func() bool { return list(t, p) == "n1:7440" })
@@ -134,7 +134,7 @@ func TestProcessRestartsWhoDoesNotSayToStay(t *testing.T) {
 	}
 }
 
-func TestProcessRemoveTakesAllOfTheHost(t *testing.T) {
+func TestProcessRemoveKillsAllProcessesOfTheHost(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		mode string
@@ -170,7 +170,7 @@ func TestProcessRemoveTakesAllOfTheHost(t *testing.T) {
 	}
 }
 
-func TestProcessKillIsAPowerFailure(t *testing.T) {
+func TestProcessKillSimulatesPowerFailure(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
 	create(t, p, "n1")
@@ -183,7 +183,7 @@ func TestProcessKillIsAPowerFailure(t *testing.T) {
 	}
 }
 
-// Another api-server finds what an earlier one started, by its records alone.
+// A new api-server finds the hosts of a previous one from their records alone.
 func TestProcessHostsOutliveTheServer(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
@@ -202,8 +202,8 @@ func TestProcessHostsOutliveTheServer(t *testing.T) {
 	}
 }
 
-// A record is of one process, not of whoever has its pid now.
-func TestProcessDoesNotMistakeAPid(t *testing.T) {
+// A record identifies one process, not any later process with the same PID.
+func TestProcessIgnoresReusedPID(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
 	dir := filepath.Join(p.Base, "n1")

@@ -11,8 +11,8 @@ import (
 	"ferryman/internal/host/proc"
 )
 
-// A process is dead when its last thread is, and not its first.
-func TestStatOfWhatStillHasThreads(t *testing.T) {
+// A process is dead only when its last thread has exited, not its main thread.
+func TestProcessIsAliveAfterMainThreadExits(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(os.Args[0], "headless")
 	if err := cmd.Start(); err != nil {

@@ -40,7 +40,7 @@ func replace(t testing.TB, path, text string) {
 type running struct {
 	*apiserver.Server
 	url, document string
-	stop          func() error // ends Run and returns its error
+	stop          func() error // stops Run and returns its error
 }
 
 func start(t testing.TB, config apiserver.Config) running {
@@ -84,7 +84,7 @@ func (r running) client(t testing.TB, remote source.Remote) *source.Client {
 	return c
 }
 
-// first fetches until the file was read for the first time.
+// first fetches until the server has read the file for the first time.
 func first(t testing.TB, s source.Source) (text, etag string) {
 	t.Helper()
 	for range 100 {
@@ -96,7 +96,7 @@ func first(t testing.TB, s source.Source) (text, etag string) {
 			t.Fatal(err)
 		}
 	}
-	t.Fatal("the document is not served")
+	t.Fatal("the desired state is not served")
 	return "", ""
 }
 
@@ -126,7 +126,7 @@ func call(t testing.TB, r running, q request) (int, string, http.Header) {
 	return response.StatusCode, string(body), response.Header
 }
 
-func TestLongPollHearsOfAChange(t *testing.T) {
+func TestLongPollReturnsOnChange(t *testing.T) {
 	t.Parallel()
 	r := start(t, apiserver.Config{})
 	desired := r.client(t, source.Remote{}).Desired()
@@ -145,7 +145,7 @@ func TestLongPollHearsOfAChange(t *testing.T) {
 	}
 }
 
-func TestLongPollIsAnsweredInTheEnd(t *testing.T) {
+func TestLongPollReturnsOnTimeoutOrShutdown(t *testing.T) {
 	t.Parallel()
 	r := start(t, apiserver.Config{})
 	first(t, r.client(t, source.Remote{}).Desired())
@@ -163,10 +163,10 @@ func TestLongPollIsAnsweredInTheEnd(t *testing.T) {
 	}
 	other := http.Header{"If-None-Match": {`"other"`}}
 	if status, body, _ := call(t, r, request{method: "GET", path: "/desired_state?wait=1h", header: other}); status != 200 || body != "nodes: 3\n" {
-		t.Errorf("another ETag: got %d %q, want the document at once", status, body)
+		t.Errorf("another ETag: got %d %q, want the desired state at once", status, body)
 	}
 
-	// Run ends although a poll is held.
+	// Run returns even while a long poll is pending.
 	held := make(chan int, 1)
 	go func() {
 		status, _, _ := call(t, r, request{method: "GET", path: "/desired_state?wait=1m", header: etag})
@@ -175,7 +175,7 @@ func TestLongPollIsAnsweredInTheEnd(t *testing.T) {
 	select {
 	case status := <-held:
 		t.Fatalf("got %d, want the poll to be held", status)
-	case <-time.After(100 * time.Millisecond): // a chance for it to be held; either way it is answered
+	case <-time.After(100 * time.Millisecond): // lets the poll arrive; it is answered either way
 	}
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -185,11 +185,11 @@ func TestLongPollIsAnsweredInTheEnd(t *testing.T) {
 	}
 }
 
-func TestABadFileKeepsTheLastGoodOne(t *testing.T) {
+func TestInvalidFileKeepsTheLastValidVersion(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "desired.yaml")
 	r := start(t, apiserver.Config{Document: path})
-	eventually(t, "that there is no file is told", func() bool {
+	eventually(t, "the missing file is reported", func() bool {
 		status, body, _ := call(t, r, request{method: "GET", path: "/desired_state"})
 		return status == 503 && strings.Contains(body, "no such file")
 	})
@@ -199,7 +199,7 @@ func TestABadFileKeepsTheLastGoodOne(t *testing.T) {
 		return status == 200 && body == "nodes: 3\n" && header.Get(apiserver.HeaderProblem) == ""
 	})
 	replace(t, path, "nodes: 3\nnoodles: 4\n")
-	eventually(t, "the mistake is told, and the last good one served", func() bool {
+	eventually(t, "the error is reported, and the last valid file served", func() bool {
 		status, body, header := call(t, r, request{method: "GET", path: "/desired_state"})
 		return status == 200 && body == "nodes: 3\n" && header.Get(apiserver.HeaderProblem) == "line 2: noodles: unknown key; did you mean nodes?"
 	})
@@ -217,9 +217,8 @@ func TestABadFileKeepsTheLastGoodOne(t *testing.T) {
 	})
 }
 
-// Who signed a document is for the agents to judge: to the server an envelope is
-// a document, which passes through as it is.
-func TestAnEnvelopePassesThrough(t *testing.T) {
+// Only the agents verify signatures. The server serves an envelope unchanged.
+func TestSignedEnvelopeIsServedUnchanged(t *testing.T) {
 	t.Parallel()
 	e := source.Envelope{Type: source.PayloadType, Payload: []byte("cluster: orders\ngeneration: 7\nnodes: 3\n")}
 	key, err := source.NewKey()
@@ -242,7 +241,7 @@ func TestAnEnvelopePassesThrough(t *testing.T) {
 	})
 }
 
-func TestToken(t *testing.T) {
+func TestBearerTokenIsRequired(t *testing.T) {
 	t.Parallel()
 	token := filepath.Join(t.TempDir(), "token")
 	replace(t, token, "s3cret\n")
@@ -262,7 +261,7 @@ func TestToken(t *testing.T) {
 	if _, err := r.client(t, source.Remote{TokenFile: token}).CurrentHosts(t.Context()); err != nil {
 		t.Errorf("with the token: %v", err)
 	}
-	replace(t, token, "") // nobody, rather than everybody
+	replace(t, token, "") // an empty token file rejects every request
 	if status, _, _ := call(t, r, request{method: "GET", path: "/status", header: http.Header{"Authorization": {"Bearer "}}}); status != 503 {
 		t.Errorf("with an empty token file: got %d, want 503", status)
 	}
@@ -314,7 +313,7 @@ func TestStatusKeepsTheNewestReport(t *testing.T) {
 	}
 }
 
-func TestTheFileIsTheTruth(t *testing.T) {
+func TestDesiredStateIsReadOnlyOverHTTP(t *testing.T) {
 	t.Parallel()
 	r := start(t, apiserver.Config{})
 	for _, method := range []string{"PUT", "POST", "DELETE"} {
@@ -359,12 +358,12 @@ func TestArtefacts(t *testing.T) {
 	}
 }
 
-// fleet is a Provisioner in memory. Making a host takes until it is let go.
+// fleet is an in-memory Provisioner. Creating a host blocks until the test releases it.
 type fleet struct {
 	mu       sync.Mutex
 	hosts    []string
 	log      []string
-	creating chan struct{} // receives before a host is there; nil: at once
+	creating chan struct{} // Create waits to receive from it, unless it is nil
 	fail     error
 }
 
@@ -427,7 +426,7 @@ func TestHostRequests(t *testing.T) {
 		what    string
 		request source.HostRequest
 		die     string
-		want    string // the hosts that come of it
+		want    string // the resulting hosts
 		is      error
 	}{
 		{"the first", source.HostRequest{NumDesiredHosts: 1}, "", "n1", nil},
@@ -472,7 +471,7 @@ func TestHostRequests(t *testing.T) {
 	}
 }
 
-func TestHostsThatAreBeingMadeCount(t *testing.T) {
+func TestPendingHostsCountTowardTheTotal(t *testing.T) {
 	t.Parallel()
 	f := &fleet{creating: make(chan struct{})}
 	r := start(t, apiserver.Config{Provisioner: f})
@@ -486,7 +485,7 @@ func TestHostsThatAreBeingMadeCount(t *testing.T) {
 		f.creating <- struct{}{}
 	}
 	eventually(t, "three hosts", func() bool { return f.names() == "n1 n2 n3" })
-	// Run waits for what it began: a fourth would be waiting still.
+	// Run waits for its background operations, so a fourth creation would block it.
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -495,7 +494,7 @@ func TestHostsThatAreBeingMadeCount(t *testing.T) {
 	}
 }
 
-func TestAFailedHostIsMadeWhenAskedAgain(t *testing.T) {
+func TestFailedHostIsCreatedOnTheNextRequest(t *testing.T) {
 	t.Parallel()
 	f := &fleet{fail: errors.New("no quota")}
 	r := start(t, apiserver.Config{Provisioner: f})
@@ -543,7 +542,7 @@ func TestTermAndNamesSurviveARestart(t *testing.T) {
 	}
 }
 
-func TestWithoutAProvisionerHostsAreMadeByHand(t *testing.T) {
+func TestHostRequestsNeedAProvisioner(t *testing.T) {
 	t.Parallel()
 	r := start(t, apiserver.Config{Provisioner: apiserver.Static{{Name: "n1", Address: "n1:7440"}}})
 	c := r.client(t, source.Remote{})
@@ -559,7 +558,7 @@ func TestWithoutAProvisionerHostsAreMadeByHand(t *testing.T) {
 	}
 }
 
-// The whole of it with processes: ask, kill, replace.
+// An end-to-end test with real processes: request hosts, kill one, and replace it.
 func TestServerWithProcesses(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
@@ -578,8 +577,8 @@ func TestServerWithProcesses(t *testing.T) {
 	eventually(t, "a new host", func() bool { return list(t, p) == "n2:7440 n3:7440" && starts(p, "n3") == 1 })
 }
 
-// BenchmarkPublishToFetch measures from the rename of a new document to the
-// return of Fetch, and tells the slowest.
+// BenchmarkPublishToFetch measures the time from renaming a new desired state file to the return of
+// Fetch. It also reports the maximum.
 func BenchmarkPublishToFetch(b *testing.B) {
 	r := start(b, apiserver.Config{})
 	desired := r.client(b, source.Remote{}).Desired()
@@ -587,8 +586,8 @@ func BenchmarkPublishToFetch(b *testing.B) {
 	var took []time.Duration
 	for i := 0; b.Loop(); i++ {
 		b.StopTimer()
-		// The poll is held when the document is published, and the phases of
-		// the two differ.
+		// The long poll is already pending at publication, whose timing varies relative to the file
+		// polling.
 		type result struct {
 			etag string
 			err  error

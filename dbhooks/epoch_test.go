@@ -7,9 +7,9 @@ import (
 	"ferryman/dbhooks"
 )
 
-// A lease can end before its primary was promoted. What its guard leaves is a
-// fence at the primary's own epoch, which is lifted and then promoted at.
-func TestAnEpochThatWasFencedFirstIsPromotedLater(t *testing.T) {
+// A lease can expire before its primary has been promoted. The guard then fences the node at the
+// primary's own epoch. After an unfence, promotion at that epoch must still succeed.
+func TestPromoteAfterFenceAtTheSameEpoch(t *testing.T) {
 	t.Parallel()
 	fenceAndFree := func(m dbhooks.Marker, epoch uint64) dbhooks.Marker {
 		m, err := m.Fence(epoch)
@@ -27,9 +27,9 @@ func TestAnEpochThatWasFencedFirstIsPromotedLater(t *testing.T) {
 		in   dbhooks.Marker
 		want error
 	}{
-		{"a replica, fenced at the epoch that is to be its own", fenceAndFree(replica, 4), nil},
-		{"a primary of before", fenceAndFree(dbhooks.Marker{Epoch: 3, Primary: true}, 4), nil},
-		{"a new one", fenceAndFree(dbhooks.Marker{}, 4), nil},
+		{"a replica fenced at the epoch of its promotion", fenceAndFree(replica, 4), nil},
+		{"a former primary", fenceAndFree(dbhooks.Marker{Epoch: 3, Primary: true}, 4), nil},
+		{"a new node", fenceAndFree(dbhooks.Marker{}, 4), nil},
 		{"a replica under the epoch, which has another primary", fenceAndFree(dbhooks.Marker{Epoch: 4, From: "127.0.0.1:1"}, 4), dbhooks.ErrEpoch},
 	} {
 		if m, err := tt.in.Promote(4); !errors.Is(err, tt.want) || err == nil && (!m.Primary || m.Epoch != 4) {

@@ -51,7 +51,7 @@ func TestFenceMarker(t *testing.T) {
 	}
 }
 
-// parse keeps numbers as they are written.
+// parse decodes a JSON object and keeps the exact text of its numbers.
 func parse(t *testing.T, text string) map[string]string {
 	t.Helper()
 	var fields map[string]json.RawMessage

@@ -9,13 +9,13 @@ import (
 	"ferryman/model"
 )
 
-// record is what an engine may keep beside the marker.
+// record stands for an engine's own data, stored with the marker.
 type record struct {
 	dbhooks.Marker
 	Initialised bool `json:"initialised"`
 }
 
-func TestReplaceMarkerKeepsWhatOthersSaved(t *testing.T) {
+func TestReplaceMarkerDetectsConcurrentChange(t *testing.T) {
 	t.Parallel()
 	primary := record{dbhooks.Marker{Epoch: 3, Primary: true}, true}
 	fenced := record{dbhooks.Marker{Epoch: 3, Primary: true, Fenced: true}, true}
@@ -26,8 +26,8 @@ func TestReplaceMarkerKeepsWhatOthersSaved(t *testing.T) {
 		err        error
 		want       record
 	}{
-		{"nothing is there", record{}, record{}, nil, next},
-		{"what was read is there", primary, primary, nil, next},
+		{"no marker", record{}, record{}, nil, next},
+		{"unchanged marker", primary, primary, nil, next},
 		{"it was fenced meanwhile", fenced, primary, model.ErrConflict, fenced},
 		{"it appeared meanwhile", primary, record{}, model.ErrConflict, primary},
 	}

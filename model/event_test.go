@@ -11,7 +11,7 @@ const (
 	replicationID = "8f3c2a1d5e6f7a8b9c0d1e2f3a4b5c6d7e8f9a0b"
 )
 
-func TestPlacesAndSizesArePrintedWithTheirTerms(t *testing.T) {
+func TestPositionsAndSizesArePrintedWithUnits(t *testing.T) {
 	t.Parallel()
 	place := func(history string, position uint64) string {
 		return model.Place{History: history, Position: position}.String()

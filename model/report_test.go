@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestAReasonIsToldOnce(t *testing.T) {
+func TestRepeatedFailureReasonIsShownOnce(t *testing.T) {
 	t.Parallel()
 	const (
 		ended = "the process ended (exit-code 1) before the database answered; its log ends with:\n"

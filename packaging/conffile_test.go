@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// The package named next comes with another agent.yaml than first: of the settings in it, it has
-// this one otherwise.
+// The packages "first" and "next" ship different versions of agent.yaml, which differ in this
+// setting.
 const (
 	setting  = "poll_interval: "
 	ofFirst  = setting + "30s"
@@ -16,31 +16,31 @@ const (
 	ofPerson = setting + "7s"
 )
 
-// livez asks an agent for which a person wrote telemetry.listen.
+// livez probes an agent whose operator has set telemetry.listen.
 const livez = `exec 3<>/dev/tcp/127.0.0.1/7443 && printf 'GET /livez HTTP/1.0\r\n\r\n' >&3 && head -1 <&3`
 
-// person is a file in agent.d, with what the agent needs to run. Nothing but the configuration
-// tells where its data are.
+// person is the operator's file in agent.d, with the settings that the agent needs to run. Its data
+// directory can be found only through the configuration.
 const person = "data_dir: /var/lib/ferryman/n1\nnode: {name: n1, address: \"127.0.0.1:7440\"}\nsource: {file: /etc/ferryman/desired.yaml}\n" +
 	"database: {engine: demodb, address: \"127.0.0.1:7500\", sync_replicas: 0}\n"
 
-// edited is the agent.yaml of a package, as a person has changed it: its agent can also be asked
-// over HTTP.
+// edited returns a package's agent.yaml with an operator's changes, which enable the agent's HTTP
+// endpoints.
 func edited(ofPackage string) string {
 	return strings.NewReplacer(ofFirst, ofPerson, "#listen: 127.0.0.1:7442", "listen: 127.0.0.1:7443").Replace(ofPackage)
 }
 
-// said has the agent's configuration, as it would be started with now, say something.
-func said(t *testing.T, want string) {
+// expectConfig checks that the configuration that the agent would load now contains want.
+func expectConfig(t *testing.T, want string) {
 	t.Helper()
 	if out := must(t, "ferryman", "config", "show"); !strings.Contains(out, want) {
 		t.Errorf("the configuration does not say %q:\n%s", want, out)
 	}
 }
 
-// comesUp restarts the agent, and asserts of which version it is then, that it goes by the person's
-// files, and that its database ran on.
-func comesUp(t *testing.T, version, db string) {
+// restartAndCheck restarts the agent, and checks its version, that it uses the operator's files,
+// and that the database kept running.
+func restartAndCheck(t *testing.T, version, db string) {
 	t.Helper()
 	must(t, "systemctl", "restart", "ferryman")
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
@@ -48,12 +48,13 @@ func comesUp(t *testing.T, version, db string) {
 	if got := must(t, "ferryman", "version"); got != version+"\n" {
 		t.Errorf("the agent is %s, want %s", got, version)
 	}
-	said(t, ofPerson)
+	expectConfig(t, ofPerson)
 	same(t, "the database", demodb(t), db)
 }
 
-// TestEditedFilesOnAHost is a configuration that a person changed, and the next package too.
-// Whatever is answered, what the person wrote is not lost, and the agent goes on.
+// TestEditedFilesOnAHost upgrades the package when both the operator and the new package have
+// changed agent.yaml. For every answer to dpkg's prompt, the edits are kept and the agent keeps
+// running.
 func TestEditedFilesOnAHost(t *testing.T) {
 	onHost(t)
 	const config, mine = "/etc/ferryman/agent.yaml", "/etc/ferryman/agent.d/mine.yaml"
@@ -70,7 +71,7 @@ func TestEditedFilesOnAHost(t *testing.T) {
 		apt(t, append(options, "install", "--allow-downgrades", deb)...)
 		is(mine, person)
 		if got := strings.TrimSpace(must(t, "stat", "-c", "%U:%G %a", config)); got != "root:ferryman 640" {
-			t.Errorf("%s is %s, want that its agent may read it, and nobody else", config, got)
+			t.Errorf("%s is %s, want it readable only by the agent", config, got)
 		}
 		if got := must(t, "dpkg", "--audit"); got != "" {
 			t.Errorf("dpkg --audit says %s", got)
@@ -79,10 +80,10 @@ func TestEditedFilesOnAHost(t *testing.T) {
 
 	apt(t, "install", next)
 	write(t, mine, person)
-	said(t, ofNext)
-	// Nobody touched agent.yaml: it is replaced without a word.
+	expectConfig(t, ofNext)
+	// An unmodified agent.yaml is replaced without a prompt.
 	install(first)
-	said(t, ofFirst)
+	expectConfig(t, ofFirst)
 	exists(t, config+".dpkg-dist", false)
 
 	mineToo := edited(must(t, "cat", config))
@@ -94,8 +95,8 @@ func TestEditedFilesOnAHost(t *testing.T) {
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	db := demodb(t)
 
-	// Nobody can be asked, and nothing is answered beforehand, which a frontend without questions
-	// does not do either: dpkg leaves the package half done.
+	// Without a terminal or a preset answer, dpkg leaves the package half-configured. The
+	// noninteractive frontend does not answer this prompt.
 	agent := property(t, "ferryman", "MainPID")
 	out, ok := run(t, "env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "install", next)
 	if ok || !strings.Contains(out, "end of file on stdin at conffile prompt") {
@@ -103,41 +104,41 @@ func TestEditedFilesOnAHost(t *testing.T) {
 	}
 	is(config, mineToo)
 	same(t, "the agent while its package is half configured", property(t, "ferryman", "MainPID"), agent)
-	comesUp(t, "0.1.2", db) // as after a crash
+	restartAndCheck(t, "0.1.2", db) // as after a crash
 	must(t, "dpkg", "--configure", "-a", "--force-confold")
 	is(config, mineToo)
 	exists(t, config+".dpkg-dist", true)
 
-	// Kept, on the way back.
+	// A downgrade keeps the edited file.
 	install(first, confold)
 	is(config, mineToo)
-	comesUp(t, "0.1.1", db)
+	restartAndCheck(t, "0.1.1", db)
 
-	// Replaced, on demand. What the person wrote is beside it, and is put back.
+	// With --force-confnew, the edited file is saved as .dpkg-old. Restore it afterwards.
 	agent = property(t, "ferryman", "MainPID")
 	install(next, confnew)
-	said(t, ofNext)
+	expectConfig(t, ofNext)
 	is(config+".dpkg-old", mineToo)
 	same(t, "the agent after its configuration was replaced", property(t, "ferryman", "MainPID"), agent)
 	must(t, "mv", config+".dpkg-old", config)
 
-	// Removed and installed again, of another version.
+	// Remove the package and install another version.
 	apt(t, "remove", "ferryman")
 	is(config, mineToo)
 	install(first, confold)
 	is(config, mineToo)
-	comesUp(t, "0.1.1", db)
+	restartAndCheck(t, "0.1.1", db)
 
-	// A purge takes what the package brought, and no more of a member. That is one where nobody can
-	// tell, as the configuration is broken.
+	// A purge of a cluster member removes only the package's own files. The configuration is broken
+	// here, so membership is unknown and is assumed.
 	write(t, config, mineToo+"nonsense: 1\n")
 	apt(t, "purge", "ferryman")
 	exists(t, config, false)
 	is(mine, person)
 	install(next)
-	said(t, ofNext)
+	expectConfig(t, ofNext)
 	write(t, config, mineToo)
-	comesUp(t, "0.1.2", db)
+	restartAndCheck(t, "0.1.2", db)
 
 	must(t, "systemctl", "stop", "ferryman")
 	must(t, "kill", "-9", db)
@@ -149,8 +150,8 @@ func TestEditedFilesOnAHost(t *testing.T) {
 	exists(t, "/etc/ferryman", false)
 }
 
-// As far as rpm does it without scripts: noreplace is what a person changed stays, and the
-// package's is put beside it.
+// This test runs rpm without the package scripts. With noreplace, the edited file stays and the
+// packaged one is installed beside it.
 func TestEditedFilesOfTheRPM(t *testing.T) {
 	t.Parallel()
 	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
@@ -185,7 +186,7 @@ func TestEditedFilesOfTheRPM(t *testing.T) {
 	install("--upgrade", "--oldpackage", first)
 	has(config, ofPerson)
 
-	// Removed, it is set aside; installed again it has to be put back.
+	// Removal renames the edited file, so the operator must restore it after reinstalling.
 	rpm("--erase", "ferryman")
 	exists(t, config, false)
 	has(config+".rpmsave", ofPerson)

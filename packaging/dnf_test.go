@@ -19,12 +19,12 @@ import (
 //go:embed testdata/lab-rpms
 var makeRpms string
 
-// redis is a build of the lab's.
+// redis returns one of the Redis packages that the lab builds.
 func redis(release string) model.Package {
 	return model.Package{Name: "redis-server", Version: "5:7.0.15-" + release}
 }
 
-// fedora is a host whose packages are rpms, as far as Debian can be one.
+// fedora is a Debian host that imitates an RPM-based one.
 type fedora struct {
 	installer.Client
 	install.Manager
@@ -39,7 +39,7 @@ func newFedora(t *testing.T) *fedora {
 		"database: {engine: redis, address: \"127.0.0.1:6379\", supervisor: systemd, unit: redis-server, data_dir: /var/lib/redis}\n")
 	must(t, "chgrp", "ferryman", "/etc/ferryman/agent.yaml")
 	write(t, "/etc/ferryman/packages", "redis-server\n")
-	must(t, "mkdir", "-p", installer.RunDir) // the agent's, once it runs
+	must(t, "mkdir", "-p", installer.RunDir) // normally created when the agent starts
 	must(t, "systemctl", "daemon-reload")
 	must(t, "systemctl", "restart", "redis-server")
 	keep := install.Keep(installer.KeepDir(installer.StateDir))
@@ -58,7 +58,7 @@ func newFedora(t *testing.T) *fedora {
 	return f
 }
 
-// stage and change ask root, by its unit.
+// stage and change send their requests to the installer's unit, which runs as root.
 func (f *fedora) stage(t *testing.T, p model.Package) error {
 	t.Helper()
 	return f.Client.Stage(t.Context(), "redis/lab", p)
@@ -69,15 +69,14 @@ func (f *fedora) change(t *testing.T, p model.Package) error {
 	return f.Client.Switch(t.Context(), "redis/lab", p)
 }
 
-// touched is all that must stay as it is where nothing is touched.
+// touched returns a snapshot of everything that a refused request must leave unchanged.
 func (f *fedora) touched(t *testing.T) map[string]string {
 	t.Helper()
 	return map[string]string{"packages": must(t, "sh", "-c", "rpm -qa | sort"), "process": property(t, "redis-server", "InvocationID"),
 		"held": must(t, "cat", "/etc/dnf/dnf.conf")}
 }
 
-// has asserts that the host has a version and nothing of another, that rpm finds it whole, and that
-// it is held.
+// has checks that exactly this release is installed, that rpm verifies it, and that it is held.
 func (f *fedora) has(t *testing.T, release string) {
 	t.Helper()
 	want := "redis-doc-7.0.15-" + release + "\nredis-server-7.0.15-" + release + "\nredis-tools-7.0.15-" + release + "\n"
@@ -99,8 +98,8 @@ func (f *fedora) has(t *testing.T, release string) {
 	}
 }
 
-// TestDnfOnAHost has root carry Redis across versions that are rpms, on a host with systemd:
-// Debian's dnf 4 and rpm.
+// TestDnfOnAHost upgrades and downgrades Redis RPMs through the installer. It runs on a Debian host
+// with systemd, dnf 4 and rpm.
 func TestDnfOnAHost(t *testing.T) {
 	onHost(t)
 	began := time.Now()
@@ -112,7 +111,7 @@ func TestDnfOnAHost(t *testing.T) {
 	}{
 		{"what cannot go well is refused beforehand", f.refuses},
 		{"forth, held, and back without a source", f.forthAndBack},
-		{"a script that fails, and the way back", f.fails},
+		{"rollback after a failing script", f.fails},
 		{"cut off", f.cutOff},
 		{"agent", f.agent},
 		{"another Ferryman", f.another},
@@ -126,7 +125,7 @@ func TestDnfOnAHost(t *testing.T) {
 	}
 }
 
-func (f *fedora) refuses(t *testing.T) {
+func (f *fedora) expectRefused(t *testing.T) {
 	for _, scene := range []struct {
 		p        model.Package
 		do, undo string
@@ -134,7 +133,7 @@ func (f *fedora) refuses(t *testing.T) {
 	}{
 		{redis("u99"), "", "", "no package repository of this host offers redis-server 5:7.0.15-u99 (available versions: 5:7.0.15-"},
 		{redis("unsigned"), "", "", "not signed by a key that rpm trusts"},
-		// dnf would import the key that the source names, and what is touched has rpm's keys.
+		// dnf would import the repository's key, which the snapshot of rpm's keys would reveal.
 		{redis("u10"), "rpm -e --allmatches gpg-pubkey", "rpm --import /srv/key.asc", "not signed by a key that rpm trusts"},
 		{redis("unsigned"), "sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo", "sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo", "not signed by a key that rpm trusts"},
 		{redis("u10"), "mv /srv/r/redis-tools-7.0.15-u7* /srv/gone && createrepo_c -q /srv/r && dnf-3 -q makecache --refresh", "mkdir -p /var/cache/dnf/mine/packages && mv /srv/gone/* /var/cache/dnf/mine/packages",
@@ -178,9 +177,9 @@ func (f *fedora) refuses(t *testing.T) {
 		t.Logf("%s after %s", scene.want, time.Since(at).Round(100*time.Millisecond))
 	}
 	if kept, err := f.Keep.Read(redis("u7")); err != nil || len(kept.Files) != 3 {
-		t.Errorf("the way back, one file of which is in dnf's cache alone: got %+v, %v", kept, err)
+		t.Errorf("the packages kept for rollback, one of which is only in dnf's cache: got %+v, %v", kept, err)
 	}
-	// Here anything can be started.
+	// Outside the installer's unit, package scripts could start services.
 	if err := f.Manager.Switch(t.Context(), redis("u7")); err == nil || !strings.Contains(err.Error(), "package scripts could start or stop services") {
 		t.Errorf("a switch outside of the unit: got %v", err)
 	}
@@ -188,8 +187,8 @@ func (f *fedora) refuses(t *testing.T) {
 
 func (f *fedora) forthAndBack(t *testing.T) {
 	process := property(t, "redis-server", "InvocationID")
-	// As if a document had named first what is installed: that redis-doc needs just that version is
-	// seen once it is to change.
+	// Act as if the first desired state had named the installed version. That redis-doc requires
+	// exactly this version is noticed only when the version changes.
 	must(t, "rm", "-r", string(f.Keep))
 	if err := f.stage(t, redis("u7")); err != nil {
 		t.Fatal(err)
@@ -209,7 +208,7 @@ func (f *fedora) forthAndBack(t *testing.T) {
 		}
 	}
 	must(t, "mv", "/srv/elsewhere", "/srv/r")
-	// One that is somebody else's does nothing to it either.
+	// An unrelated dnf upgrade does not affect Redis either.
 	must(t, "dnf-3", "upgrade", "-y", "-q")
 	if got := strings.TrimSpace(must(t, "rpm", "-q", "lib", "new")); got != "lib-2-1.x86_64\nnew-1-1.x86_64" {
 		t.Errorf("after dnf upgrade: got %q", got)
@@ -218,7 +217,7 @@ func (f *fedora) forthAndBack(t *testing.T) {
 	if now := property(t, "redis-server", "InvocationID"); now != process || property(t, "redis-server", "Markers") != "" {
 		t.Error("a script restarted the database, or marked it so that the next one does")
 	}
-	// By hand they do.
+	// In a manual installation, the same scripts do restart the database.
 	must(t, "sh", "-c", "rpm -U --replacepkgs "+string(f.Keep)+"/*u7/*.rpm")
 	if now := property(t, "redis-server", "InvocationID"); now == process {
 		t.Error("the scripts of this package restart nothing anyway")
@@ -241,7 +240,7 @@ func (f *fedora) fails(t *testing.T) {
 	f.has(t, "u7")
 }
 
-// cutOff kills root's unit and rpm in the middle.
+// cutOff kills the installer's unit and rpm during a transaction.
 func (f *fedora) cutOff(t *testing.T) {
 	cut := func(release string) {
 		t.Helper()
@@ -260,13 +259,13 @@ func (f *fedora) cutOff(t *testing.T) {
 			t.Errorf("%s: stage another: got %v", release, err)
 		}
 	}
-	// rpm has both versions; the same step's next attempt.
+	// rpm lists both versions, and the step is retried.
 	cut("late")
 	if err := f.change(t, redis("late")); err != nil {
 		t.Fatal(err)
 	}
 	f.has(t, "late")
-	// The way back instead.
+	// The same interruption, followed by a rollback.
 	if err := f.change(t, redis("u7")); err != nil {
 		t.Fatal(err)
 	}
@@ -275,7 +274,7 @@ func (f *fedora) cutOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.has(t, "u7")
-	// rpm has the old version alone, and what it was about to replace may be any of both.
+	// rpm lists only the old version, but its files may be from either version.
 	cut("early")
 	write(t, "/usr/bin/redis-check-rdb", "half of it")
 	if err := f.change(t, redis("u7")); err != nil {
@@ -284,8 +283,8 @@ func (f *fedora) cutOff(t *testing.T) {
 	f.has(t, "u7")
 }
 
-// agent is a node that a document carries from one version to the next, and back from one that
-// cannot be installed.
+// agent upgrades a node through the desired state, and rolls back from a version that cannot be
+// installed.
 func (f *fedora) agent(t *testing.T) {
 	must(t, "systemctl", "stop", "redis-server")
 	must(t, "sh", "-c", "rm -rf /var/lib/redis/* "+string(f.Keep)+" /run/ferryman")
@@ -328,15 +327,15 @@ func (f *fedora) agent(t *testing.T) {
 	must(t, "sh", "-c", "for i in $(seq 100); do ferryman status | grep -q 'could not list the installed releases' || exit 0; sleep 0.1; done; ferryman status; exit 1")
 }
 
-// another is a package of Ferryman whose agent.yaml is another than before, as a person's is. What
-// the person wrote stays, and the agent goes on.
+// another installs a Ferryman package with a changed agent.yaml over one that the operator has
+// edited. The edits are kept, and the agent keeps running.
 func (f *fedora) another(t *testing.T) {
 	const config, mine = "/etc/ferryman/agent.yaml", "/etc/ferryman/agent.d/mine.yaml"
 	edited := must(t, "cat", config)
 	write(t, mine, "telemetry: {listen: \"127.0.0.1:7443\"}\n")
 	must(t, "chgrp", "ferryman", mine)
 	db := property(t, "redis-server", "MainPID")
-	comesUp := func() {
+	restartAndCheck := func() {
 		t.Helper()
 		must(t, "systemctl", "restart", "ferryman")
 		eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
@@ -361,14 +360,14 @@ func (f *fedora) another(t *testing.T) {
 		if out, ok := run(t, "grep", setting, config+".rpmnew"); !ok {
 			t.Errorf("the package's configuration is not beside it: %s", out)
 		}
-		comesUp()
+		restartAndCheck()
 	}
 
-	// Removed and installed again, what the person changed is put back by the person.
+	// After a removal and reinstallation, the operator must restore the edited file.
 	must(t, "rpm", "-e", "ferryman")
 	must(t, "rpm", "-i", first)
 	must(t, "mv", config+".rpmsave", config)
-	comesUp()
+	restartAndCheck()
 	if got := must(t, "ferryman", "version"); got != "0.1.1\n" {
 		t.Errorf("the agent is %s", got)
 	}

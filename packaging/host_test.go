@@ -14,7 +14,7 @@ import (
 	"ferryman/agent/guard"
 )
 
-// These run as root on a host that may be thrown away: scripts/lab/host gives one, and says so.
+// onHost skips the test unless it runs as root on a disposable host from scripts/lab/host.
 func onHost(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LAB_HOST") == "" {
@@ -22,11 +22,10 @@ func onHost(t *testing.T) {
 	}
 }
 
-// confold answers beforehand what dpkg would ask where a person and the package both changed a
-// file: keep the person's.
+// confold makes dpkg keep the operator's version of a file that the package has also changed.
 const confold = "-oDpkg::Options::=--force-confold"
 
-// apt installs a package as a person does, without a terminal.
+// apt runs apt-get without a terminal.
 func apt(t *testing.T, args ...string) string {
 	t.Helper()
 	out := must(t, "env", append([]string{"DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "--no-install-recommends"}, args...)...)
@@ -47,7 +46,7 @@ func exists(t *testing.T, path string, want bool) {
 	}
 }
 
-// eventually waits for a command to print something.
+// eventually waits until a command's output contains want.
 func eventually(t *testing.T, want, program string, args ...string) string {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
@@ -69,7 +68,7 @@ func property(t *testing.T, unit, name string) string {
 	return strings.TrimSpace(must(t, "systemctl", "show", "--value", "--property="+name, unit))
 }
 
-// same tells whether a process is the one that it was.
+// same checks that a process has not been restarted.
 func same(t *testing.T, what, got, want string) {
 	t.Helper()
 	if got != want || got == "" || got == "0" {
@@ -82,8 +81,8 @@ func demodb(t *testing.T) string {
 	return strings.TrimSpace(must(t, "pgrep", "-f", "demodb serve"))
 }
 
-// TestPackageOnAHost is a package's life: installed, set up, upgraded and downgraded under an agent
-// that runs, removed, installed again, and purged.
+// TestPackageOnAHost covers the package's life cycle: installation, setup, upgrade and downgrade
+// while the agent runs, removal, reinstallation and purge.
 func TestPackageOnAHost(t *testing.T) {
 	onHost(t)
 	first, next := packages(t, "first", "deb")[0], packages(t, "next", "deb")[0]
@@ -107,14 +106,14 @@ func TestPackageOnAHost(t *testing.T) {
 		t.Errorf("version: got %s, want 0.1.1", got)
 	}
 
-	// A cluster of one, whose database is the agent's own child.
+	// A single-node cluster whose database is a child process of the agent.
 	edited := "# edited by hand\nnode: {name: n1, address: \"127.0.0.1:7440\"}\nsource: {file: /etc/ferryman/desired.yaml}\n" +
 		"database: {engine: demodb, address: \"127.0.0.1:7500\", sync_replicas: 0}\n"
 	write(t, config, edited)
 	write(t, "/etc/ferryman/desired.yaml", "{\"NumberReplicas\": 1}\n")
 	must(t, "chgrp", "ferryman", config, "/etc/ferryman/desired.yaml")
 
-	// An agent that waits for its first certificate goes on over an upgrade, too.
+	// An agent that is waiting for its first certificate also survives an upgrade.
 	write(t, "/etc/ferryman/agent.d/join.yaml", "data_dir: /var/lib/ferryman/new\njoin: [\"127.0.0.1:1\"]\njoin_token_file: /etc/ferryman/agent.d/token\n")
 	write(t, "/etc/ferryman/agent.d/token", "fm1.0123456789abcdef."+strings.Repeat("A", 43)+"."+strings.Repeat("A", 43)+"\n")
 	must(t, "chgrp", "-R", "ferryman", "/etc/ferryman/agent.d")
@@ -137,7 +136,7 @@ func TestPackageOnAHost(t *testing.T) {
 	}
 	db := demodb(t)
 
-	// One that hangs is ended by the watchdog, and its database is not.
+	// The watchdog kills a hung agent, but not its database.
 	if err := os.MkdirAll("/run/systemd/system/ferryman.service.d", 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -153,8 +152,8 @@ func TestPackageOnAHost(t *testing.T) {
 	must(t, "systemctl", "daemon-reload")
 	must(t, "systemctl", "restart", "ferryman")
 
-	// One that ends without being asked to is started again, whatever its status; after `ferryman
-	// stop` it stays down, and is no failure.
+	// An agent that exits unexpectedly is restarted, whatever its exit status. After `ferryman
+	// stop` it stays down, and the unit does not count as failed.
 	agent = property(t, "ferryman", "MainPID")
 	must(t, "kill", "-TERM", agent)
 	eventually(t, "1", "systemctl", "show", "--value", "--property=NRestarts", "ferryman")
@@ -172,7 +171,7 @@ func TestPackageOnAHost(t *testing.T) {
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the stops", demodb(t), db)
 
-	// An upgrade leaves the agent alone, and says that it waits.
+	// A package upgrade does not restart the agent, and says that a restart is pending.
 	agent = property(t, "ferryman", "MainPID")
 	out = apt(t, confold, "install", next)
 	if !strings.Contains(out, "the running agent was not restarted") {
@@ -191,7 +190,7 @@ func TestPackageOnAHost(t *testing.T) {
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the new agent's start", demodb(t), db)
 
-	// A downgrade, where the host's owner wants the agent restarted at once.
+	// A downgrade with RESTART_ON_UPGRADE restarts the agent immediately.
 	write(t, "/etc/default/ferryman", "RESTART_ON_UPGRADE=true\n")
 	agent = property(t, "ferryman", "MainPID")
 	apt(t, confold, "install", "--allow-downgrades", first)
@@ -202,7 +201,7 @@ func TestPackageOnAHost(t *testing.T) {
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the downgrade", demodb(t), db)
 
-	// To remove it stops the agent, and nothing else.
+	// Removing the package stops only the agent.
 	out = apt(t, "remove", "ferryman")
 	if !strings.Contains(out, "still a member of its cluster") {
 		t.Errorf("the removal does not say that the node is a member:\n%s", out)
@@ -214,13 +213,13 @@ func TestPackageOnAHost(t *testing.T) {
 		t.Errorf("the edited configuration after the removal: got %q", got)
 	}
 
-	// Installed again it goes on as the node that it was.
+	// After reinstallation, the agent resumes as the same node.
 	apt(t, "install", first)
 	must(t, "systemctl", "enable", "--now", "ferryman")
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after it was installed again", demodb(t), db)
 
-	// A purge keeps a member's data, unless it is told not to.
+	// A purge keeps a member's data unless it is forced.
 	out = apt(t, "purge", "ferryman")
 	if !strings.Contains(out, "/var/lib/ferryman and what") {
 		t.Errorf("the purge does not say what it keeps:\n%s", out)
@@ -240,7 +239,8 @@ func TestPackageOnAHost(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// One that left its cluster is not started again and again, and its data go without a word.
+	// A node that has left its cluster is not restarted in a loop, and a purge deletes its data
+	// without a warning.
 	apt(t, "install", first)
 	write(t, config, edited)
 	write(t, "/etc/ferryman/desired.yaml", "{\"NumberReplicas\": 1}\n")
@@ -262,8 +262,8 @@ func TestPackageOnAHost(t *testing.T) {
 	exists(t, "/var/lib/ferryman", false)
 }
 
-// redisSays asks the server on this host.
-func redisSays(t *testing.T, args ...string) string {
+// redisCommand sends a command to the local Redis server and returns the reply.
+func redisCommand(t *testing.T, args ...string) string {
 	t.Helper()
 	out, _ := run(t, "redis-cli", append([]string{"-p", "6379"}, args...)...)
 	return strings.TrimSpace(out)
@@ -298,8 +298,8 @@ func tellGuard(request string) (guard.Status, error) {
 	return reply.Status, err
 }
 
-// needrestarts has needrestart restart whatever runs a program that is there no more, as it does
-// after apt. It sees those that are Ferryman's to restart, and leaves them alone.
+// needrestarts runs needrestart as apt does, to restart services whose binaries were replaced. It
+// must detect the units that Ferryman manages, and skip them.
 func needrestarts(t *testing.T, units ...string) {
 	t.Helper()
 	apt(t, "install", "needrestart")
@@ -321,14 +321,14 @@ func needrestarts(t *testing.T, units ...string) {
 	for _, unit := range units {
 		same(t, unit+" after needrestart", property(t, unit, "MainPID"), before[unit])
 		if !strings.Contains(out, "systemctl restart "+unit+".service") {
-			t.Errorf("needrestart does not see that %s runs what is there no more:\n%s", unit, out)
+			t.Errorf("needrestart does not see that %s runs a deleted binary:\n%s", unit, out)
 		}
 	}
 	must(t, "systemctl", "stop", "other")
 }
 
-// TestDatabaseOfTheHost is Debian's redis-server, which is started at boot and always again, made
-// the cluster's.
+// TestDatabaseOfTheHost puts Debian's redis-server, which starts at boot and restarts
+// automatically, under the cluster's control.
 func TestDatabaseOfTheHost(t *testing.T) {
 	onHost(t)
 	const unit = "redis-server"
@@ -337,7 +337,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	if restart := property(t, unit, "Restart"); before != "enabled" || restart != "always" {
 		t.Fatalf("redis-server as Debian has it: got %s at boot, and restart %s", before, restart)
 	}
-	// What a unit may have beside that Debian's has not.
+	// Add settings that a unit may have, although Debian's does not.
 	if err := os.MkdirAll("/run/systemd/system/redis-server.service.d", 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -364,10 +364,10 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("the database's unit depends on the agent's: %s", got)
 	}
 
-	// By hand it comes up without writes.
+	// A manual restart brings the database up read-only.
 	must(t, "systemctl", "restart", unit)
 	eventually(t, "PONG", "redis-cli", "ping")
-	if got := redisSays(t, "set", "a", "1"); !strings.HasPrefix(got, "READONLY") {
+	if got := redisCommand(t, "set", "a", "1"); !strings.HasPrefix(got, "READONLY") {
 		t.Errorf("a write to a server that was started by hand: got %q, want READONLY", got)
 	}
 	must(t, "systemctl", "stop", unit)
@@ -377,15 +377,15 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	must(t, "systemctl", "enable", "--now", "ferryman")
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	t.Logf("from systemctl start to a primary: %v", time.Since(began).Round(time.Millisecond))
-	if got := redisSays(t, "set", "a", "1"); got != "OK" {
+	if got := redisCommand(t, "set", "a", "1"); got != "OK" {
 		t.Errorf("a write to the primary: got %q", got)
 	}
 	if got := property(t, "ferryman", "User"); got != "redis" {
 		t.Errorf("the agent's user: got %q", got)
 	}
 
-	// Its package as a release: without signed documents root installs only what is on its own
-	// list.
+	// Use its package as a release. Without signed desired states, the installer accepts only
+	// packages on root's own list.
 	version := strings.TrimSpace(must(t, "dpkg-query", "-W", "-f", "${Version}", unit))
 	starts := func() string {
 		return must(t, "sh", "-c", "journalctl --no-pager --output=cat --unit=redis-server | grep -c ^Started")
@@ -406,13 +406,13 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("held packages: got %q", held)
 	}
 
-	// The guard is its unit's, and answers load balancers.
+	// The guard runs in its own unit and answers health checks.
 	eventually(t, "=active", "systemctl", "show", "--property=ActiveState", "ferryman-guard")
 	must(t, "bash", "-c", `exec 3<>/dev/tcp/127.0.0.1/8008 && printf 'GET /primary HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3`)
 
 	needrestarts(t, unit, "ferryman", "ferryman-guard")
 
-	// The agent's user may do that to the database's unit, and nothing to others.
+	// The agent's user may control the database's unit, but no unrelated unit.
 	as := func(args ...string) (string, bool) {
 		return run(t, "runuser", append([]string{"-u", "redis", "--", "systemctl", "--no-ask-password"}, args...)...)
 	}
@@ -428,8 +428,8 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("redis may have its unit started at boot: %s", out)
 	}
 
-	// It may ask root for packages as often as it likes, and gets nothing by it; root keeps no more
-	// than the newest results.
+	// Repeated package requests from that user have no effect, and root keeps only the newest
+	// results.
 	pid := property(t, unit, "MainPID")
 	began = time.Now()
 	if out, ok := run(t, "runuser", "-u", "redis", "--", "sh", "-ec", `for i in $(seq 40); do
@@ -448,13 +448,14 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	eventually(t, "OK", "redis-cli", "set", "e", "5")
 	same(t, "the database after a flood of requests", property(t, unit, "MainPID"), pid)
 
-	// The agent gone, the database runs on; started by hand then, it has no writes.
+	// The database keeps running without the agent. If it is then started manually, it is
+	// read-only.
 	pid = property(t, unit, "MainPID")
 	must(t, "systemctl", "stop", "ferryman")
 	same(t, "the database without its agent", property(t, unit, "MainPID"), pid)
 	must(t, "systemctl", "restart", unit)
 	eventually(t, "PONG", "redis-cli", "ping")
-	if got := redisSays(t, "set", "a", "2"); !strings.HasPrefix(got, "READONLY") {
+	if got := redisCommand(t, "set", "a", "2"); !strings.HasPrefix(got, "READONLY") {
 		t.Errorf("a write to a server that was restarted without its agent: got %q, want READONLY", got)
 	}
 	if out, ok := as("restart", unit); !ok {
@@ -462,25 +463,24 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	}
 	must(t, "systemctl", "start", "ferryman")
 	eventually(t, "OK", "redis-cli", "set", "c", "3")
-	if got := redisSays(t, "get", "a"); got != "1" {
+	if got := redisCommand(t, "get", "a"); got != "1" {
 		t.Errorf("what was written before: got %q, want 1", got)
 	}
 
-	// Nothing starts it again but the agent. What it had is on its disk, so it is the primary
-	// again.
+	// Only the agent restarts the database. Its data is on disk, so it becomes the primary again.
 	start := property(t, unit, "InvocationID")
 	must(t, "kill", "-9", property(t, unit, "MainPID"))
 	eventually(t, "OK", "redis-cli", "set", "b", "2")
-	if got := redisSays(t, "get", "a"); got != "1" {
+	if got := redisCommand(t, "get", "a"); got != "1" {
 		t.Errorf("what was written before the database was killed: got %q, want 1", got)
 	}
 	if now, by := property(t, unit, "InvocationID"), property(t, unit, "NRestarts"); now == start || by != "0" {
 		t.Errorf("after a kill: invocation %s, before %s, and systemd started it %s times by itself; want another, and 0", now, start, by)
 	}
 
-	// The guard ends the database at its deadline, without the agent, and although it was itself
-	// killed since it heard of it. It may do so as the same user alone, into whose user namespace
-	// it does not belong.
+	// The guard kills the database at the deadline without the agent, even if the guard was itself
+	// killed after being armed. Its only privilege is running as the same user; it is not in the
+	// database's user namespace.
 	must(t, "systemctl", "stop", "ferryman")
 	must(t, "systemctl", "start", unit)
 	st := askGuard(t, `{"op":"check"}`)
@@ -499,7 +499,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("the marker after the deadline: got %s", marker)
 	}
 
-	// Undone.
+	// Undo the setup.
 	must(t, "systemctl", "stop", "ferryman", "ferryman-guard", unit)
 	t.Log(must(t, "ferryman", "setup", "--remove"))
 	if got := strings.TrimSpace(must(t, "systemctl", "is-enabled", unit)); got != "enabled" {

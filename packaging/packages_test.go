@@ -1,6 +1,6 @@
-// Package packaging_test holds the packages to what they promise. What needs the packages skips
-// without LAB_PACKAGES, a directory with those of two versions: first, again (the same once more)
-// and next, whose agent.yaml is another. scripts/lab/test makes them.
+// Package packaging_test tests the OS packages. Tests that need them are skipped unless
+// LAB_PACKAGES names a directory with three builds: first, again (a rebuild of first) and next (a
+// later version with a different agent.yaml). scripts/lab/test builds them.
 package packaging_test
 
 import (
@@ -18,7 +18,7 @@ import (
 	"ferryman/model"
 )
 
-// run returns what a command prints, and whether it ended well.
+// run returns a command's output and whether it succeeded.
 func run(t *testing.T, program string, args ...string) (string, bool) {
 	t.Helper()
 	out, err := exec.Command(program, args...).CombinedOutput()
@@ -28,7 +28,7 @@ func run(t *testing.T, program string, args ...string) (string, bool) {
 	return string(out), err == nil
 }
 
-// must is run of what has to end well.
+// must is like run, but fails the test if the command fails.
 func must(t *testing.T, program string, args ...string) string {
 	t.Helper()
 	out, ok := run(t, program, args...)
@@ -38,7 +38,7 @@ func must(t *testing.T, program string, args ...string) string {
 	return out
 }
 
-// needs skips where a program is not installed.
+// needs skips the test if a program is not installed.
 func needs(t *testing.T, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
@@ -46,7 +46,7 @@ func needs(t *testing.T, program string) {
 	}
 }
 
-// packages are the files of one version and format.
+// packages returns the package files of one version and format.
 func packages(t *testing.T, version, format string) []string {
 	t.Helper()
 	dir := os.Getenv("LAB_PACKAGES")
@@ -60,9 +60,9 @@ func packages(t *testing.T, version, format string) []string {
 	return found
 }
 
-// The arguments by which nothing may happen are tried here, and those that are unknown; what the
-// others do is tried on a host.
-func TestScriptsKnowTheirArguments(t *testing.T) {
+// This test covers unknown arguments and those that must have no effect. The others are tested on a
+// host.
+func TestMaintainerScriptArguments(t *testing.T) {
 	t.Parallel()
 	for script, arguments := range map[string][]string{
 		"postinst": {"abort-upgrade", "abort-deconfigure", "triggered"},
@@ -96,9 +96,9 @@ func TestUnitsAreHardened(t *testing.T) {
 		t.Fatalf("units: got %v, %v", units, err)
 	}
 	for _, unit := range units {
-		most := "25" // tenths
+		most := "25" // systemd-analyze's exposure score, in tenths
 		if unit == "systemd/ferryman-install@.service" {
-			most = "35" // root, and writes all over the host
+			most = "35" // it runs as root and writes anywhere on the host
 		}
 		out, ok := run(t, "systemd-analyze", "security", "--offline=true", "--no-pager", "--threshold="+most, unit)
 		lines := strings.Split(strings.TrimSpace(out), "\n")
@@ -109,9 +109,9 @@ func TestUnitsAreHardened(t *testing.T) {
 	}
 }
 
-// Whatever an agent on trial ends with, it takes another start to put back what was before. Only
-// what says so stays down, and is no failure.
-func TestTheAgentIsAlwaysStartedAgain(t *testing.T) {
+// Rolling back an unconfirmed agent upgrade takes another start, whatever the exit status. Only
+// ExitStay keeps the agent down, and it does not count as a failure.
+func TestAgentUnitAlwaysRestarts(t *testing.T) {
 	t.Parallel()
 	unit, err := os.ReadFile("systemd/ferryman.service")
 	if err != nil {
@@ -166,8 +166,8 @@ func TestPackagesAreReproducible(t *testing.T) {
 	}
 }
 
-// What is made in another clone, at another path and with another umask, language and time zone, is
-// the same to the byte, for each architecture.
+// Packages built in another clone, with a different path, umask, locale and time zone, are
+// byte-identical for each architecture.
 func TestPackagesOfTwoClones(t *testing.T) {
 	t.Parallel()
 	programs := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
@@ -255,8 +255,7 @@ func TestRpmlintFindsNoErrors(t *testing.T) {
 	}
 }
 
-// The rpm is installed into a directory, as far as Debian's rpm can: without what it depends on,
-// and without its scripts.
+// Debian's rpm can install the package only into a directory, without its dependencies and scripts.
 func TestRPMInstalls(t *testing.T) {
 	t.Parallel()
 	rpms := packages(t, "first", "rpm")

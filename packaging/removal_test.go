@@ -11,21 +11,23 @@ import (
 	"ferryman/agent/guard"
 )
 
-// What a person's shell may have, and what nobody but the agent's own environment may change.
+// strange holds variables that an operator's shell may have. They must not affect the package
+// scripts.
 var strange = []string{"FERRYMAN_DATA_DIR=/nowhere", "FERRYMAN_NONSENSE=1"}
 
-// with runs a program with more in its environment.
+// with runs a program with additional environment variables.
 func with(t *testing.T, env []string, program string, args ...string) (string, bool) {
 	t.Helper()
 	return run(t, "env", append(append(env, program), args...)...)
 }
 
-// member is a node of one whose Redis systemd runs, and whose data directory is not the default.
+// member is the node of a single-node cluster. Its Redis runs under systemd, and its data directory
+// is not the default.
 type member struct{ db, before string }
 
 const redisDropIn = "/etc/systemd/system/redis-server.service.d/60-ferryman.conf"
 
-// newMember founds it on a host that has the packages of ferryman and Redis.
+// newMember bootstraps the cluster on a host with the Ferryman and Redis packages installed.
 func newMember(t *testing.T) *member {
 	t.Helper()
 	m := &member{before: strings.TrimSpace(must(t, "systemctl", "is-enabled", "redis-server"))}
@@ -51,11 +53,11 @@ func (m *member) configure(t *testing.T) {
 func (m *member) start(t *testing.T) {
 	t.Helper()
 	must(t, "systemctl", "start", "ferryman")
-	m.leads(t)
+	m.awaitPrimary(t)
 }
 
-// leads waits until the node is the primary, and the guard is of the agent's version.
-func (m *member) leads(t *testing.T) {
+// awaitPrimary waits until the node is the primary and the guard runs the agent's version.
+func (m *member) awaitPrimary(t *testing.T) {
 	t.Helper()
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	version := strings.TrimSpace(must(t, "ferryman", "version"))
@@ -72,16 +74,16 @@ func (m *member) leads(t *testing.T) {
 	}
 }
 
-// arm has the guard hold a lease that nobody renews. An agent that starts would end it.
+// arm arms the guard with a lease that is never renewed. An agent would disarm it on startup.
 func (m *member) arm(t *testing.T) {
 	t.Helper()
 	st := askGuard(t, `{"op":"check"}`)
 	askGuard(t, fmt.Sprintf(`{"op":"arm","epoch":%d,"deadline":%d}`, st.Epoch+1, guard.Boottime()+10*time.Minute))
 }
 
-// refuses wants the removal refused while the agent's stop leaves the guard armed, and everything
-// as before.
-func (m *member) refuses(t *testing.T, program string, args ...string) {
+// expectRefused checks that the removal is refused and changes nothing while stopping the agent
+// would leave the guard armed.
+func (m *member) expectRefused(t *testing.T, program string, args ...string) {
 	t.Helper()
 	const dropIn = "/run/systemd/system/ferryman.service.d"
 	must(t, "mkdir", "-p", dropIn)
@@ -98,29 +100,30 @@ func (m *member) refused(t *testing.T, program string, args ...string) {
 	if ok || !strings.Contains(out, "not removed: this node is the primary") {
 		t.Errorf("the removal under a lease that nobody took over: got %v\n%s", ok, out)
 	}
-	m.leads(t)
-	m.kept(t, "after a removal that was refused")
+	m.awaitPrimary(t)
+	m.expectManaged(t, "after a removal that was refused")
 	if got := strings.TrimSpace(must(t, "systemctl", "is-enabled", "ferryman")); got != "enabled" {
 		t.Errorf("the agent at boot after a removal that was refused: got %s", got)
 	}
 }
 
-// removed wants the package gone, and the database kept for the cluster.
-func (m *member) removed(t *testing.T, program string, args ...string) {
+// expectRemoved checks that the package is removed and that the database remains under the
+// cluster's control.
+func (m *member) expectRemoved(t *testing.T, program string, args ...string) {
 	t.Helper()
 	out, ok := with(t, strange, program, args...)
 	if !ok || !strings.Contains(out, "still a member of its cluster") {
 		t.Fatalf("%s: got %v\n%s", strings.Join(args, " "), ok, out)
 	}
 	exists(t, "/usr/bin/ferryman", false)
-	m.kept(t, strings.Join(args, " "))
+	m.expectManaged(t, strings.Join(args, " "))
 	if out, ok := run(t, "pgrep", "-af", "ferryman"); ok {
 		t.Errorf("still there after %s: %s", strings.Join(args, " "), out)
 	}
 }
 
-// kept wants the database's process as it was, and kept from any other start than the cluster's.
-func (m *member) kept(t *testing.T, when string) {
+// expectManaged checks that the database was not restarted, and that only the cluster can start it.
+func (m *member) expectManaged(t *testing.T, when string) {
 	t.Helper()
 	same(t, "the database "+when, property(t, "redis-server", "InvocationID"), m.db)
 	exists(t, redisDropIn, true)
@@ -131,8 +134,8 @@ func (m *member) kept(t *testing.T, when string) {
 	}
 }
 
-// freed wants the database's process as it was, and nothing of Ferryman's beside it.
-func (m *member) freed(t *testing.T, when string) {
+// expectUnmanaged checks that the database was not restarted, and that nothing of Ferryman remains.
+func (m *member) expectUnmanaged(t *testing.T, when string) {
 	t.Helper()
 	same(t, "the database "+when, property(t, "redis-server", "InvocationID"), m.db)
 	if left, _ := filepath.Glob("/etc/systemd/system/*.d/60-ferryman.conf"); len(left) > 0 {
@@ -145,20 +148,20 @@ func (m *member) freed(t *testing.T, when string) {
 	}
 }
 
-// TestRemovalOnAHost is a member whose database systemd runs: its package upgraded with a strange
-// file of variables, removed, installed again and purged.
+// TestRemovalOnAHost upgrades, removes, reinstalls and purges the package on a member whose
+// database runs under systemd. The upgrade runs with an unusual environment file.
 func TestRemovalOnAHost(t *testing.T) {
 	onHost(t)
 	first, next := packages(t, "first", "deb")[0], packages(t, "next", "deb")[0]
 	apt(t, "install", "redis-server", first)
-	// Lines that are no shell, and that the agent does not read.
+	// These lines are not valid shell, and the agent does not read them.
 	write(t, "/etc/default/ferryman", "; RESTART_ON_UPGRADE=false\nFERRYMAN_DATA_DIR=/data/f\nFERRYMAN_JOIN=n1:7440, n2:7440\nA=/etc/$X\nRESTART_ON_UPGRADE=\"true\"\n")
 	m := newMember(t)
 	exists(t, "/srv/f/node-id", true)
 
 	agent := property(t, "ferryman", "MainPID")
 	must(t, "dpkg", "--force-confold", "--install", next)
-	m.leads(t)
+	m.awaitPrimary(t)
 	if now := property(t, "ferryman", "MainPID"); now == agent {
 		t.Error("the upgrade with RESTART_ON_UPGRADE=\"true\" restarted no agent")
 	}
@@ -167,17 +170,17 @@ func TestRemovalOnAHost(t *testing.T) {
 	}
 	same(t, "the database after the upgrade", property(t, "redis-server", "InvocationID"), m.db)
 
-	m.refuses(t, "dpkg", "--remove", "ferryman")
+	m.expectRefused(t, "dpkg", "--remove", "ferryman")
 	if got := must(t, "dpkg-query", "-W", "-f", "${db:Status-Status}", "ferryman"); got != "installed" {
 		t.Errorf("the package after a removal that was refused: got %q", got)
 	}
-	// Also where a person had stopped the agent.
+	// The same holds if the operator has already stopped the agent.
 	must(t, "systemctl", "stop", "ferryman")
 	m.arm(t)
 	m.refused(t, "dpkg", "--remove", "ferryman")
 
-	// pacman and apk take the files away whatever the script ends with: then no database with
-	// writes is left behind.
+	// pacman and apk remove the files even if the script fails, so the script must leave no
+	// writable database behind.
 	must(t, "systemctl", "stop", "ferryman")
 	m.arm(t)
 	if out := must(t, "/var/lib/dpkg/info/ferryman.prerm", "0.1.2"); !strings.Contains(out, "redis-server.service is stopped") {
@@ -189,8 +192,8 @@ func TestRemovalOnAHost(t *testing.T) {
 	m.start(t)
 	m.db = property(t, "redis-server", "InvocationID")
 
-	// Installed again it goes on as the node that it was, by itself at the next boot.
-	m.removed(t, "dpkg", "--remove", "ferryman")
+	// After reinstallation, the agent resumes as the same node and starts at the next boot.
+	m.expectRemoved(t, "dpkg", "--remove", "ferryman")
 	if out := must(t, "dpkg", "--force-confold", "--install", next); !strings.Contains(out, "the agent is down") {
 		t.Errorf("installed again: got\n%s", out)
 	}
@@ -198,38 +201,39 @@ func TestRemovalOnAHost(t *testing.T) {
 		t.Errorf("the agent at boot after it was installed again: got %s", got)
 	}
 	m.start(t)
-	m.kept(t, "after it was installed again")
+	m.expectManaged(t, "after it was installed again")
 
-	// Nobody can tell whether it is a member: then it is.
+	// With a broken configuration, membership is unknown and is assumed.
 	must(t, "sh", "-c", "echo 'nonsense: 1' >>/etc/ferryman/agent.yaml")
-	m.removed(t, "dpkg", "--purge", "ferryman")
+	m.expectRemoved(t, "dpkg", "--purge", "ferryman")
 	exists(t, "/etc/ferryman/agent.yaml", false)
 	exists(t, "/etc/systemd/system/multi-user.target.wants/ferryman.service", false)
 	must(t, "dpkg", "--force-confold", "--install", next)
-	m.removed(t, "dpkg", "--remove", "ferryman")
+	m.expectRemoved(t, "dpkg", "--remove", "ferryman")
 
-	// Forced, it goes.
+	// A forced purge removes everything.
 	forced := []string{"FERRYMAN_PURGE=force"}
 	if out, ok := with(t, forced, "dpkg", "--purge", "ferryman"); !ok {
 		t.Fatalf("a forced purge: got\n%s", out)
 	}
-	m.freed(t, "a forced purge")
+	m.expectUnmanaged(t, "a forced purge")
 
-	// While it is installed, that enables the database again, and no guard of before ends it.
+	// A forced purge of the installed package re-enables the database's unit, and the old guard
+	// does not kill the database.
 	must(t, "dpkg", "--force-confold", "--install", next)
 	m.configure(t)
 	must(t, "systemctl", "enable", "redis-server")
 	must(t, "ferryman", "setup")
 	m.start(t)
-	m.kept(t, "after setup again")
+	m.expectManaged(t, "after setup again")
 	m.arm(t)
 	if out, ok := with(t, forced, "dpkg", "--purge", "ferryman"); !ok {
 		t.Fatalf("a forced purge: got\n%s", out)
 	}
-	m.freed(t, "a forced purge of what is installed")
+	m.expectUnmanaged(t, "a forced purge of the installed package")
 	m.startsAtBoot(t)
 
-	// One that left frees its database.
+	// Removal from a node that has left the cluster releases its database.
 	must(t, "dpkg", "--force-confold", "--install", next)
 	m.configure(t)
 	must(t, "ferryman", "setup")
@@ -247,11 +251,11 @@ func TestRemovalOnAHost(t *testing.T) {
 	if out, ok := with(t, strange, "dpkg", "--remove", "ferryman"); !ok || strings.Contains(out, "member of its cluster") {
 		t.Errorf("the removal of a node that left: got %v\n%s", ok, out)
 	}
-	m.freed(t, "the removal of a node that left")
+	m.expectUnmanaged(t, "the removal of a node that left")
 	m.startsAtBoot(t)
 }
 
-// leave writes into the journal that the node left.
+// leave records in the journal that the node has left the cluster.
 func (m *member) leave(t *testing.T) {
 	t.Helper()
 	must(t, "sed", "-i", `1s/^{/{"departed":"as this test says",/`, "/srv/f/journal.json")
@@ -264,7 +268,7 @@ func (m *member) startsAtBoot(t *testing.T) {
 	}
 }
 
-// removal upgrades and removes the agent's own rpm, whose scripts have arguments of their own.
+// removal upgrades and removes Ferryman's RPM, whose scripts get different arguments than dpkg's.
 func (f *fedora) removal(t *testing.T) {
 	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
 	must(t, "sh", "-c", "systemctl stop ferryman ferryman-guard redis-server && ferryman setup --remove && rm -rf /var/lib/redis/*")
@@ -279,25 +283,25 @@ func (f *fedora) removal(t *testing.T) {
 		t.Errorf("what waits: got %q", got)
 	}
 	same(t, "the agent after the upgrade", property(t, "ferryman", "MainPID"), agent)
-	m.kept(t, "after the upgrade")
+	m.expectManaged(t, "after the upgrade")
 
-	m.refuses(t, "rpm", "--erase", "ferryman")
+	m.expectRefused(t, "rpm", "--erase", "ferryman")
 	must(t, "rpm", "--query", "ferryman")
 
-	m.removed(t, "rpm", "--erase", "ferryman")
+	m.expectRemoved(t, "rpm", "--erase", "ferryman")
 	exists(t, "/run/ferryman-restart-required", false)
 	must(t, "rpm", "--install", first)
 	must(t, "mv", "/etc/ferryman/agent.yaml.rpmsave", "/etc/ferryman/agent.yaml")
 	must(t, "chgrp", "ferryman", "/etc/ferryman/agent.yaml")
 	m.start(t)
-	m.kept(t, "after it was installed again")
+	m.expectManaged(t, "after it was installed again")
 
 	must(t, "systemctl", "stop", "ferryman")
 	m.leave(t)
 	if out, ok := with(t, strange, "rpm", "--erase", "ferryman"); !ok || strings.Contains(out, "member of its cluster") {
 		t.Errorf("rpm --erase of a node that left: got %v\n%s", ok, out)
 	}
-	m.freed(t, "the removal of a node that left")
+	m.expectUnmanaged(t, "the removal of a node that left")
 	m.startsAtBoot(t)
 	if _, err := os.Stat("/srv/f/node-id"); err != nil {
 		t.Errorf("the node's data: %v", err)

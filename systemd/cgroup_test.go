@@ -19,13 +19,13 @@ func TestUnitCgroup(t *testing.T) {
 	tests := []struct {
 		name, service string
 		svc           map[string]any
-		want          string // empty: refused
+		want          string // empty if an error is expected
 	}{
 		{"running", "db.service", map[string]any{"ControlGroup": "/system.slice/db.service", "Slice": "other.slice"}, "/system.slice/db.service"},
 		{"down", "db.service", map[string]any{"ControlGroup": "", "Slice": "system.slice"}, "/system.slice/db.service"},
 		{"down in a slice below a slice", "db@1.service", map[string]any{"Slice": "system-db.slice"}, "/system.slice/system-db.slice/db@1.service"},
 		{"down in the root slice", "db.service", map[string]any{"Slice": "-.slice"}, "/db.service"},
-		{"down, and nobody says where", "db.service", map[string]any{}, ""},
+		{"stopped, without a slice", "db.service", map[string]any{}, ""},
 		{"down, with an escaped name", "_db.service", map[string]any{"Slice": "system.slice"}, ""},
 	}
 	for _, tt := range tests {
@@ -36,7 +36,7 @@ func TestUnitCgroup(t *testing.T) {
 	}
 }
 
-// groups makes a control group in each kind of hierarchy that this host has and lets us write.
+// groups creates a control group in each writable cgroup hierarchy of this host.
 func groups(t *testing.T) map[string]string {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -65,7 +65,7 @@ func groups(t *testing.T) map[string]string {
 	return made
 }
 
-// inGroup starts a program that is in the group from before its first child on.
+// inGroup starts a script that joins the control group before it forks any child.
 func inGroup(t *testing.T, dir, script string) *exec.Cmd {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -159,7 +159,7 @@ func TestKillCgroup(t *testing.T) {
 	}
 }
 
-func TestKillCgroupOfNoHierarchy(t *testing.T) {
+func TestKillCgroupRejectsPathOutsideHierarchy(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone")} {

@@ -81,7 +81,7 @@ func TestUnitStatus(t *testing.T) {
 	}
 }
 
-func TestEnding(t *testing.T) {
+func TestUnitStatusEnding(t *testing.T) {
 	t.Parallel()
 	for want, st := range map[string]UnitStatus{
 		"exit-code 3":  {Result: "exit-code", ExitCode: 3},
@@ -106,10 +106,10 @@ func TestCgroupProcs(t *testing.T) {
 	}
 }
 
-// hostBus is the host's own systemd, for tests that scripts/lab/test runs.
+// hostBus connects to the host's systemd, for tests that scripts/lab/test runs.
 func hostBus(t *testing.T) *Bus {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // there is one, or there is none
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // do not wait for a missing bus
 	defer cancel()
 	b, err := NewBus(ctx, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -122,7 +122,7 @@ func hostBus(t *testing.T) *Bus {
 	return b
 }
 
-// hostUnit makes a unit of the host's for as long as the test lasts.
+// hostUnit installs a unit on the host until the test ends.
 func hostUnit(t *testing.T, name, content string) {
 	t.Helper()
 	path := "/run/systemd/system/" + name + ".service"
@@ -145,7 +145,7 @@ func systemctl(t *testing.T, args ...string) {
 	}
 }
 
-// refused checks that an error names the unit, and what to do.
+// refused checks that an error contains the given texts, such as the unit and the remedy.
 func refused(t *testing.T, what string, err error, says ...string) {
 	t.Helper()
 	for _, word := range says {
@@ -155,7 +155,7 @@ func refused(t *testing.T, what string, err error, says ...string) {
 	}
 }
 
-// TestUnitsThatCannotRun asks a real systemd for what it refuses.
+// TestUnitsThatCannotRun checks the errors for units that a real systemd refuses to start.
 func TestUnitsThatCannotRun(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -209,25 +209,24 @@ func TestUnitsThatCannotRun(t *testing.T) {
 	}
 }
 
-// TestStartsThatTakeTooLong has systemd give a start up, by what its unit says, and a job that
-// waits for it.
-func TestStartsThatTakeTooLong(t *testing.T) {
+// TestStartTimeouts covers both the unit's start timeout and the timeout of the start job.
+func TestStartTimeouts(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	const silent = "ferryman-silent-test" // is never ready
+	const silent = "ferryman-silent-test" // never reports readiness
 	hostUnit(t, silent, "[Service]\nType=notify\nTimeoutStartSec=1\nExecStart=/bin/sleep 1000\n")
 	for what, do := range map[string]func() error{
 		"start":   func() error { return b.Start(ctx, Unit{Name: silent}) },
 		"restart": func() error { return b.Restart(ctx, Unit{Name: silent}) },
 	} {
-		refused(t, what+" of what is never ready", do(), silent, `result "timeout"`, "see journalctl -u "+silent+".service")
+		refused(t, what+" of a unit that is never ready", do(), silent, `result "timeout"`, "see journalctl -u "+silent+".service")
 		if st, err := b.Status(ctx, silent); err != nil || st.Active || st.Result != "timeout" {
 			t.Errorf("status after a %s that took too long: got %+v, %v; want it down by its time-out", what, st, err)
 		}
 	}
 
-	const slow = "ferryman-slow-test" // systemd gives up the job, and not the start
+	const slow = "ferryman-slow-test" // the job times out, but the start continues
 	hostUnit(t, slow, "[Unit]\nJobRunningTimeoutSec=1\n[Service]\nType=exec\nExecStartPre=/bin/sleep 3\nExecStart=/bin/sleep 1000\n")
 	refused(t, "start by a job that takes too long", b.Start(ctx, Unit{Name: slow}), slow, `job finished with result "timeout"`, "starting")
 	before, err := b.Status(ctx, slow)
@@ -235,7 +234,7 @@ func TestStartsThatTakeTooLong(t *testing.T) {
 		t.Fatalf("status after a job that took too long: got %+v, %v; want it to start still", before, err)
 	}
 
-	// One whose caller gives up goes on, too.
+	// The start also continues after the caller's context expires.
 	short, end := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer end()
 	if err := b.Start(short, Unit{Name: slow}); !errors.Is(err, context.DeadlineExceeded) {
@@ -243,9 +242,9 @@ func TestStartsThatTakeTooLong(t *testing.T) {
 	}
 }
 
-// TestAStopThatIsExtended stops a unit that takes longer than systemd would wait, and asks for more
-// time: this test itself, as the unit runs it.
-func TestAStopThatIsExtended(t *testing.T) {
+// TestUnitCanExtendItsStopTimeout stops a unit that outlasts TimeoutStopSec by requesting more time. The
+// unit runs this test binary.
+func TestUnitCanExtendItsStopTimeout(t *testing.T) {
 	const asUnit = "EXTENDED_TEST_UNIT"
 	if os.Getenv(asUnit) != "" {
 		stop := make(chan os.Signal, 1)
@@ -277,9 +276,9 @@ func TestAStopThatIsExtended(t *testing.T) {
 	}
 }
 
-// TestUnitsThatCannotRunAgain has units that run masked, or their files removed: they are stopped
-// and killed all the same, and nothing else.
-func TestUnitsThatCannotRunAgain(t *testing.T) {
+// A running unit that was masked or whose file was removed can still be stopped and killed, but not
+// restarted.
+func TestMaskedOrRemovedUnitCanBeStopped(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -298,7 +297,7 @@ func TestUnitsThatCannotRunAgain(t *testing.T) {
 		} {
 			t.Run(how.name+"/"+what, func(t *testing.T) {
 				name := "ferryman-" + how.name + "-" + what + "-test"
-				path := "/usr/local/lib/systemd/system/" + name + ".service" // where a mask is above it
+				path := "/usr/local/lib/systemd/system/" + name + ".service" // a mask in /run takes precedence
 				if err := os.MkdirAll("/usr/local/lib/systemd/system", 0o755); err != nil {
 					t.Fatal(err)
 				}
@@ -357,8 +356,8 @@ func TestUnitsThatCannotRunAgain(t *testing.T) {
 	}
 }
 
-// TestStartJoinsAStart asks for the start of a unit that somebody else is starting.
-func TestStartJoinsAStart(t *testing.T) {
+// TestStartJoinsAStartInProgress starts a unit that another client is already starting.
+func TestStartJoinsAStartInProgress(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -383,9 +382,8 @@ func TestStartJoinsAStart(t *testing.T) {
 	}
 }
 
-// TestTheBusIsRestarted restarts the host's bus, and executes its systemd anew, while jobs run that
-// take three seconds.
-func TestTheBusIsRestarted(t *testing.T) {
+// TestJobsSurviveBusRestart restarts D-Bus and re-executes systemd during jobs that take three seconds.
+func TestJobsSurviveBusRestart(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -422,13 +420,13 @@ func TestTheBusIsRestarted(t *testing.T) {
 	}
 }
 
-// TestBus runs a unit through its life on the host's own systemd.
-func TestBus(t *testing.T) {
+// TestBusUnitLifecycle takes a unit through its life cycle on the host's systemd.
+func TestBusUnitLifecycle(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	const name = "ferryman-bus-test"
-	// Ignores SIGTERM, so that Stop of the unit is seen to wait for SIGKILL.
+	// The unit ignores SIGTERM, which shows that Stop waits for the SIGKILL.
 	hostUnit(t, name, "[Service]\nExecStart=/bin/sh -c 'trap \"\" TERM; sleep 1000 & wait'\nTimeoutStopSec=1\n")
 
 	var u Units = b

@@ -6,13 +6,13 @@ import (
 	"ferryman/internal/host/proc"
 )
 
-// ProcessAlive says whether a process of that pid runs code.
+// ProcessAlive reports whether a process with that PID exists and has not exited.
 func ProcessAlive(pid int) bool {
 	s, err := proc.ReadStat(pid)
 	return err == nil && !s.Exited()
 }
 
-// WaitGone returns when the process that has this pid now has ended.
+// WaitGone waits until the process that currently has this PID exits.
 func WaitGone(ctx context.Context, pid int) error {
 	s, err := proc.ReadStat(pid)
 	if isProcessGone(err) {

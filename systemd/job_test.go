@@ -16,34 +16,34 @@ import (
 	bus "github.com/godbus/dbus/v5"
 )
 
-// systemdOf is a systemd with one unit, whose jobs take five seconds, behind a bus that can be
-// restarted. It lives in virtual time.
-type systemdOf struct {
+// fakeSystemd simulates systemd in virtual time. It has one unit, whose jobs take five seconds, and
+// a bus that can be restarted.
+type fakeSystemd struct {
 	mu      sync.Mutex
 	running bool
 	starts  int // the invocation id
 	job     int
-	fails   bool // what starts ends at once
-	joined  bool // somebody else's start is under way, for which the id counts already
+	fails   bool // the started process exits immediately
+	joined  bool // another client's start is in progress and has already changed the ID
 	asked   int
-	removed map[int]chan<- string // who hears the end of a job
-	deaf    bool                  // nobody hears it
+	removed map[int]chan<- string // subscribers to job completion
+	deaf    bool                  // job completion signals are lost
 
 	conns  []*connection
-	down   bool // the bus lets nobody in
-	hangs  bool // it lets in, and does not answer
+	down   bool // the bus refuses connections
+	hangs  bool // the bus accepts connections but does not respond
 	absent bool // systemd is not on the bus
-	mute   bool // the next job is begun, and its answer lost
-	drop   bool // the next job is lost before systemd hears of it
+	mute   bool // the next job starts, but its reply is lost
+	drop   bool // the next job is lost before it reaches systemd
 }
 
 type connection struct {
-	s    *systemdOf
+	s    *fakeSystemd
 	lost bool
 }
 
-// later does f after a time.
-func (s *systemdOf) later(d time.Duration, f func()) {
+// later calls f after d.
+func (s *fakeSystemd) later(d time.Duration, f func()) {
 	go func() {
 		time.Sleep(d)
 		s.mu.Lock()
@@ -52,7 +52,7 @@ func (s *systemdOf) later(d time.Duration, f func()) {
 	}()
 }
 
-func (s *systemdOf) connect(ctx context.Context) (manager, error) {
+func (s *fakeSystemd) connect(ctx context.Context) (manager, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hangs {
@@ -69,9 +69,8 @@ func (s *systemdOf) connect(ctx context.Context) (manager, error) {
 	return c, nil
 }
 
-// restart takes the bus away for a time; systemd comes back to it a second after that. s.mu is
-// held.
-func (s *systemdOf) restart(away time.Duration) {
+// restart takes the bus down for the given time. systemd reconnects one second later. s.mu is held.
+func (s *fakeSystemd) restart(away time.Duration) {
 	for _, c := range s.conns {
 		c.lost = true
 	}
@@ -103,7 +102,8 @@ func (c *connection) here() error {
 	return nil
 }
 
-// enqueue is a job that ends the unit's process at once and starts another at its end.
+// enqueue simulates a job that stops the unit's process immediately and starts a new one on
+// completion.
 func (c *connection) enqueue(stop, start bool, ch chan<- string) (int, error) {
 	s := c.s
 	s.mu.Lock()
@@ -196,13 +196,13 @@ func (c *connection) GetUnitTypePropertiesContext(context.Context, string, strin
 	return map[string]any{"Result": "exit-code"}, nil
 }
 
-func TestTheBusGoesAwayDuringAJob(t *testing.T) {
+func TestBusOutageDuringAJob(t *testing.T) {
 	start := func(ctx context.Context, b *Bus) error { return b.Start(ctx, Unit{Name: "db"}) }
 	restart := func(ctx context.Context, b *Bus) error { return b.Restart(ctx, Unit{Name: "db"}) }
 	stop := func(ctx context.Context, b *Bus) error { return b.Stop(ctx, "db") }
 	kill := func(ctx context.Context, b *Bus) error { return b.Kill(ctx, "db") }
-	after := func(d, away time.Duration) func(*systemdOf) {
-		return func(s *systemdOf) {
+	after := func(d, away time.Duration) func(*fakeSystemd) {
+		return func(s *fakeSystemd) {
 			s.later(d, func() { s.restart(away) })
 		}
 	}
@@ -210,37 +210,37 @@ func TestTheBusGoesAwayDuringAJob(t *testing.T) {
 		name    string
 		running bool
 		do      func(context.Context, *Bus) error
-		happens func(*systemdOf)
-		asked   int    // jobs that systemd got
-		starts  int    // by then
+		happens func(*fakeSystemd)
+		asked   int    // jobs that systemd received
+		starts  int    // starts of the unit
 		err     string // "" for success
 		within  time.Duration
 	}{
-		{"nothing happens", true, restart, func(*systemdOf) {}, 1, 2, "", 5 * time.Second},
-		{"a start joins another's", false, start, func(s *systemdOf) { s.joined = true }, 1, 1, "", 5 * time.Second},
-		{"a start joins one that fails", false, start, func(s *systemdOf) { s.joined, s.fails = true, true }, 1, 1,
+		{"nothing happens", true, restart, func(*fakeSystemd) {}, 1, 2, "", 5 * time.Second},
+		{"a start joins another's", false, start, func(s *fakeSystemd) { s.joined = true }, 1, 1, "", 5 * time.Second},
+		{"a start joins one that fails", false, start, func(s *fakeSystemd) { s.joined, s.fails = true, true }, 1, 1,
 			`(result "exit-code", exit code -1); see journalctl -u db.service`, 5 * time.Second},
 		{"back before a restart ends", true, restart, after(time.Second, time.Second), 1, 2, "", 6 * time.Second},
 		{"back after a restart ended", true, restart, after(4*time.Second, 5*time.Second), 1, 2, "", 12 * time.Second},
 		{"back before a start ends", false, start, after(time.Second, time.Second), 1, 2, "", 6 * time.Second},
 		{"back before a stop ends", true, stop, after(time.Second, time.Second), 1, 1, "", 6 * time.Second},
 		{"back before a kill ends", true, kill, after(time.Second, time.Second), 1, 1, "", 6 * time.Second},
-		{"away before it begins", true, restart, func(s *systemdOf) { s.restart(3 * time.Second) }, 1, 2, "", 10 * time.Second},
-		{"twice", true, restart, func(s *systemdOf) { after(time.Second, time.Second)(s); after(4*time.Second, time.Second)(s) }, 1, 2, "", 8 * time.Second},
-		{"a restart that fails meanwhile", true, restart, func(s *systemdOf) { s.fails = true; after(time.Second, time.Second)(s) }, 1, 2,
+		{"away before it begins", true, restart, func(s *fakeSystemd) { s.restart(3 * time.Second) }, 1, 2, "", 10 * time.Second},
+		{"twice", true, restart, func(s *fakeSystemd) { after(time.Second, time.Second)(s); after(4*time.Second, time.Second)(s) }, 1, 2, "", 8 * time.Second},
+		{"a restart that fails meanwhile", true, restart, func(s *fakeSystemd) { s.fails = true; after(time.Second, time.Second)(s) }, 1, 2,
 			`unit db: the systemd job finished with result "unknown" and the unit is failed (result "exit-code"`, 6 * time.Second},
-		{"the answer to a restart is lost", true, restart, func(s *systemdOf) { s.mute = true }, 1, 2, "", 6 * time.Second},
-		{"a restart is lost", true, restart, func(s *systemdOf) { s.drop = true }, 1, 2, "", 9 * time.Second},
-		{"a stop is lost", true, stop, func(s *systemdOf) { s.drop = true }, 1, 1, "", 9 * time.Second},
-		{"the end of a job is not told", true, restart, func(s *systemdOf) { s.deaf = true }, 1, 2, "", 7 * time.Second},
+		{"the answer to a restart is lost", true, restart, func(s *fakeSystemd) { s.mute = true }, 1, 2, "", 6 * time.Second},
+		{"a restart is lost", true, restart, func(s *fakeSystemd) { s.drop = true }, 1, 2, "", 9 * time.Second},
+		{"a stop is lost", true, stop, func(s *fakeSystemd) { s.drop = true }, 1, 1, "", 9 * time.Second},
+		{"the end of a job is not told", true, restart, func(s *fakeSystemd) { s.deaf = true }, 1, 2, "", 7 * time.Second},
 		{"it stays away", true, restart, after(time.Second, time.Hour), 1, 2, "the result is unknown", 40 * time.Second},
-		{"it hangs when it is back", true, restart, func(s *systemdOf) { s.hangs = true; after(time.Second, time.Second)(s) }, 1, 2,
+		{"it hangs when it is back", true, restart, func(s *fakeSystemd) { s.hangs = true; after(time.Second, time.Second)(s) }, 1, 2,
 			"no response within 5s; check that dbus is running", 45 * time.Second},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &systemdOf{running: tt.running, starts: 1, removed: map[int]chan<- string{}}
+				s := &fakeSystemd{running: tt.running, starts: 1, removed: map[int]chan<- string{}}
 				b := newBus(slog.New(slog.DiscardHandler))
 				b.connect = s.connect
 				defer b.Close()
@@ -258,7 +258,7 @@ func TestTheBusGoesAwayDuringAJob(t *testing.T) {
 				if took := time.Since(began); took > tt.within {
 					t.Errorf("it took %s, want %s at most", took, tt.within)
 				}
-				time.Sleep(time.Hour + time.Minute) // also for what goes on although nobody waits for it
+				time.Sleep(time.Hour + time.Minute) // lets abandoned jobs finish too
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				if s.asked != tt.asked || s.starts != tt.starts {
@@ -269,11 +269,11 @@ func TestTheBusGoesAwayDuringAJob(t *testing.T) {
 	}
 }
 
-// A host that starts has its agent ask before the bus answers.
-func TestABusThatComesLate(t *testing.T) {
+// On a booting host, the agent may connect before the bus is up.
+func TestConnectWaitsForTheBus(t *testing.T) {
 	for after, there := range map[time.Duration]bool{5 * time.Second: true, time.Hour: false} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &systemdOf{running: true, removed: map[int]chan<- string{}}
+			s := &fakeSystemd{running: true, removed: map[int]chan<- string{}}
 			s.restart(after)
 			b := newBus(slog.New(slog.DiscardHandler))
 			b.connect = s.connect
@@ -287,11 +287,11 @@ func TestABusThatComesLate(t *testing.T) {
 	}
 }
 
-// Whoever asks has a time, and is not held up by a bus that lets in and does not answer, nor by
-// another who waits for it.
-func TestABusThatHangs(t *testing.T) {
+// Each caller's deadline holds, even if the bus accepts connections without responding or another
+// caller is already waiting for it.
+func TestHungBusRespectsCallerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &systemdOf{running: true, hangs: true}
+		s := &fakeSystemd{running: true, hangs: true}
 		b := newBus(slog.New(slog.DiscardHandler))
 		b.connect = s.connect
 		defer b.Close()

@@ -13,7 +13,7 @@ import (
 	"ferryman/systemd"
 )
 
-// listen plays systemd's end of the notify socket.
+// listen acts as systemd's end of the notify socket.
 func listen(t *testing.T) func() string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
@@ -37,7 +37,7 @@ func listen(t *testing.T) func() string {
 
 func TestReady(t *testing.T) {
 	next := listen(t)
-	for range 2 { // the socket is still known after the first
+	for range 2 { // the first call must not unset NOTIFY_SOCKET
 		if err := systemd.Ready(); err != nil {
 			t.Fatal(err)
 		}
@@ -64,12 +64,12 @@ func TestWatchdog(t *testing.T) {
 		t.Error(err)
 	}
 	t.Setenv("WATCHDOG_USEC", "")
-	if err := systemd.Watchdog(t.Context(), nil); err != nil { // and does not wait
+	if err := systemd.Watchdog(t.Context(), nil); err != nil { // returns immediately
 		t.Errorf("where nothing is watched: %v", err)
 	}
 }
 
-func TestWatchdogOfOneThatHangs(t *testing.T) {
+func TestWatchdogStopsPingingWhenHung(t *testing.T) {
 	next := listen(t)
 	t.Setenv("WATCHDOG_USEC", "1000")
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
@@ -94,8 +94,8 @@ func TestWatchdogOfOneThatHangs(t *testing.T) {
 	}
 }
 
-// What was late is asked again before its time is up.
-func TestWatchdogOfOneThatIsLate(t *testing.T) {
+// A failed liveness check is retried before the watchdog expires.
+func TestWatchdogRetriesASlowCheck(t *testing.T) {
 	next := listen(t)
 	const within = 8 * time.Second
 	t.Setenv("WATCHDOG_USEC", strconv.FormatInt(within.Microseconds(), 10))
@@ -122,7 +122,7 @@ func TestWatchdogOfOneThatIsLate(t *testing.T) {
 	}
 }
 
-func TestSayings(t *testing.T) {
+func TestNotificationMessages(t *testing.T) {
 	next := listen(t)
 	for want, say := range map[string]func() error{
 		"STOPPING=1":                  systemd.Stopping,

@@ -45,16 +45,16 @@ func TestProcessWait(t *testing.T) {
 			if err := wait(p, t.Context()); err != nil {
 				t.Errorf("wait: got %v, want nil", err)
 			}
-			if alive, err := p.alive(); alive || err != nil { // a zombie now: nobody asked for its exit code
+			if alive, err := p.alive(); alive || err != nil { // a zombie, since it has not been reaped
 				t.Errorf("alive after its end: got %v, %v; want false", alive, err)
 			}
 		})
 	}
 }
 
-// TestProcessReused: the same pid with another start time is another process; it is neither alive,
-// nor waited for, nor signalled.
-func TestProcessReused(t *testing.T) {
+// A process with the same PID but another start time is a different process. It does not count as
+// alive, and is neither waited for nor signaled.
+func TestReusedPIDIsADifferentProcess(t *testing.T) {
 	t.Parallel()
 	_, p := startSleep(t)
 	other := process{PID: p.PID, Start: p.Start - 1}
@@ -72,7 +72,7 @@ func TestProcessReused(t *testing.T) {
 	}
 }
 
-// TestWaitUsesPoller: to wait must not take a thread.
+// Waiting must not block an OS thread.
 func TestWaitUsesPoller(t *testing.T) {
 	t.Parallel()
 	_, p := startSleep(t)

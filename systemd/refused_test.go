@@ -12,15 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// refusing tells a test's own process to run under a filter of system calls.
+// refusing is the variable that makes the test binary run under a seccomp filter.
 const refusing = "FERRYMAN_TEST_REFUSED"
 
-// TestWithoutPidfd runs what ends and awaits processes again where no pidfd is to be had: a filter
-// of system calls that is older than they are, as containers of RHEL 8 have one, says EPERM, and a
-// kernel before them ENOSYS.
+// TestWithoutPidfd reruns the tests that kill and wait for processes, with pidfd unavailable. Old
+// seccomp filters, as in RHEL 8 containers, return EPERM, and old kernels return ENOSYS.
 func TestWithoutPidfd(t *testing.T) {
 	t.Parallel()
-	const again = "^(TestProcessWait|TestProcessReused|TestTargetKill|TestProcess|TestKillOvertakesStop|TestAdoptedAfterKill)$"
+	const again = "^(TestProcessWait|TestReusedPIDIsADifferentProcess|TestTargetKill|TestProcessKillMatchesStartTime|TestKillInterruptsStop|TestUnitIsAdoptedAfterAgentIsKilled)$"
 	if why := os.Getenv(refusing); why != "" {
 		refuse(t, why, "-test.run="+again, "-test.v")
 	}
@@ -37,10 +36,10 @@ func TestWithoutPidfd(t *testing.T) {
 	}
 }
 
-// refuse becomes the same program with these arguments, under a filter. How says which error, and
-// with a plus each how many calls are refused: the signal alone, or both.
+// refuse re-executes the test binary with args under a seccomp filter. how names the error. Its
+// plus signs give the number of refused system calls: only the signal call, or both pidfd calls.
 func refuse(t *testing.T, how string, args ...string) {
-	runtime.LockOSThread() // a filter is the thread's, and goes with it into the new program
+	runtime.LockOSThread() // the filter is per thread, and survives exec
 	errno, calls := uint32(syscall.EPERM), []uint32{unix.SYS_PIDFD_SEND_SIGNAL, unix.SYS_PIDFD_OPEN}
 	if strings.HasPrefix(how, "ENOSYS") {
 		errno = uint32(syscall.ENOSYS)

@@ -22,8 +22,8 @@ import (
 	"ferryman/systemd"
 )
 
-// The test binary is also the agent that gets killed: with these set it supervises dir, starts the
-// unit, says so and waits for its end.
+// The test binary also acts as the agent that gets killed. With these variables set, it supervises
+// a directory, starts the unit, reports that, and waits to be killed.
 const (
 	agentDir  = "SUPERVISOR_TEST_DIR"
 	agentExec = "SUPERVISOR_TEST_EXEC"
@@ -58,8 +58,8 @@ func agent(dir, script string) error {
 	return err
 }
 
-// shell is a unit that runs a script. Its stop time-out is an hour, so that a test never passes
-// because of it.
+// shell returns a unit that runs a script. Its stop timeout is an hour, so that no test passes
+// because of that timeout.
 func shell(name, script string) systemd.Unit {
 	return systemd.Unit{Name: name, Exec: []string{"/bin/sh", "-c", script}, Env: []string{"PATH=" + os.Getenv("PATH")}, StopTimeout: time.Hour}
 }
@@ -94,15 +94,15 @@ func killAll(t *testing.T, s *systemd.Supervisor, dir string) {
 	}
 }
 
-// lines makes a pipe with a name, for a script to tell the test what it has done; next returns its
-// next line.
+// lines creates a named pipe through which a script reports to the test. next returns the next
+// line.
 func lines(t *testing.T) (path string, next func() string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "lines")
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// Opened for both, it neither waits for a writer nor ends when one goes.
+	// With O_RDWR, the open does not wait for a writer, and reads see no EOF when a writer exits.
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +136,7 @@ func status(t *testing.T, s *systemd.Supervisor, name string) systemd.UnitStatus
 	return st
 }
 
-// settled waits, by wake-ups alone, until the unit is not active any more.
+// settled waits until the unit is no longer active. It relies on Changed and does not poll.
 func settled(t *testing.T, s *systemd.Supervisor, name string) systemd.UnitStatus {
 	t.Helper()
 	for {
@@ -158,7 +158,7 @@ func pid(t *testing.T, line string) int {
 	return n
 }
 
-func TestLife(t *testing.T) {
+func TestSupervisorUnitLifecycle(t *testing.T) {
 	t.Parallel()
 	s, dir := supervise(t)
 	if got, want := status(t, s, "db"), (systemd.UnitStatus{State: systemd.StateStopped, ExitCode: -1}); got != want {
@@ -203,14 +203,14 @@ func TestLife(t *testing.T) {
 		t.Error("the process is alive after stop")
 	}
 
-	// The next agent knows how it ended.
+	// The next agent process still knows the exit result.
 	must(t, s.Close())
 	if next := status(t, open(t, dir), "db"); next.Since.Sub(got.Since).Abs() > time.Microsecond || next.Result != got.Result || next.State != got.State {
 		t.Errorf("status by the next supervisor: got %+v, want %+v", next, got)
 	}
 }
 
-func TestEndsByItself(t *testing.T) {
+func TestUnitThatExitsReportsItsResult(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name, script string
@@ -241,13 +241,14 @@ func TestEndsByItself(t *testing.T) {
 	}
 }
 
-func TestStopSignal(t *testing.T) {
+func TestStopSignalsOnlyTheMainProcess(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	said, next := lines(t)
-	// The rest of the unit must not get the signal: a database ends its own workers in its own
-	// order. The main process has its trap before the worker begins, which forgets that, and says
-	// that it was asked by way of the worker: after what that was asked.
+	// Only the main process may get the signal, because a database stops its workers in its own
+	// order. The main process sets its trap before forking the worker, which does not inherit it.
+	// It reports the signal through the worker, so that a signal wrongly sent to the worker is
+	// reported first.
 	u := shell("db", `trap 'kill -USR2 $!; wait; exit 0' USR1
 		(trap 'echo worker > `+said+`' USR1; trap 'echo main > `+said+`; exit 0' USR2; echo $$ > `+said+`; while :; do sleep 1000 & wait; done) & wait`)
 	u.StopSignal = syscall.SIGUSR1
@@ -262,7 +263,7 @@ func TestStopSignal(t *testing.T) {
 	}
 }
 
-func TestStopKillsInTheEnd(t *testing.T) {
+func TestStopKillsAfterTimeout(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	said, next := lines(t)
@@ -281,7 +282,7 @@ func TestStopKillsInTheEnd(t *testing.T) {
 	}
 }
 
-// A database that saves its data to a slow disk takes next to no processor.
+// A database that is saving its data to a slow disk uses almost no CPU.
 func TestStopWaitsForWhatIsWritten(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
@@ -303,7 +304,7 @@ func TestStopWaitsForWhatIsWritten(t *testing.T) {
 	}
 }
 
-func TestKillOvertakesStop(t *testing.T) {
+func TestKillInterruptsStop(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	said, next := lines(t)
@@ -320,7 +321,7 @@ func TestKillOvertakesStop(t *testing.T) {
 	if err := <-stopped; !errors.Is(err, context.Canceled) || !errors.Is(err, systemd.ErrNotEmpty) {
 		t.Errorf("stop with an ended context: got %v", err)
 	}
-	// It was asked to stop, so that it still runs does not count as started.
+	// A unit that is stopping does not count as started, although it is still running.
 	old := status(t, s, "db").StartID
 	if err := s.Start(ctx, shell("db", "exec sleep 1000")); !errors.Is(err, systemd.ErrNotEmpty) {
 		t.Errorf("start while it stops, with an ended context: got %v, want ErrNotEmpty", err)
@@ -337,12 +338,12 @@ func TestKillOvertakesStop(t *testing.T) {
 	}
 }
 
-// TestStartOnce: however many ask at once, one process comes of it.
-func TestStartOnce(t *testing.T) {
+// Concurrent calls of Start create only one process.
+func TestConcurrentStartsCreateOneProcess(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	u := shell("db", "exec sleep 1000") // no child, which would be counted too
-	u.Dir = t.TempDir()                 // tells them apart; a process has its directory at every moment, its arguments not while it becomes another program
+	u.Dir = t.TempDir()                 // identifies the processes; their arguments are unreadable during exec
 	var wg sync.WaitGroup
 	for range 16 {
 		wg.Go(func() {
@@ -364,7 +365,7 @@ func TestStartOnce(t *testing.T) {
 	}
 }
 
-func TestAdoptedByNextSupervisor(t *testing.T) {
+func TestUnitIsAdoptedByNextSupervisor(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := open(t, dir)
@@ -402,7 +403,7 @@ func startAgent(t *testing.T, dir, script string) (*exec.Cmd, *bufio.Reader) {
 	return cmd, bufio.NewReader(out)
 }
 
-func TestAdoptedAfterKill(t *testing.T) {
+func TestUnitIsAdoptedAfterAgentIsKilled(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string
@@ -412,7 +413,7 @@ func TestAdoptedAfterKill(t *testing.T) {
 		{"kill", func(t *testing.T, s *systemd.Supervisor, _ int) { must(t, s.Kill(t.Context(), "db")) }},
 		{"it dies", func(t *testing.T, s *systemd.Supervisor, pid int) {
 			must(t, syscall.Kill(pid, syscall.SIGKILL))
-			// Somebody else's child: how it ended is not ours to know.
+			// The process is not this supervisor's child, so its exit status is unknown.
 			if got := settled(t, s, "db"); got.State != systemd.StateFailed || got.Result != systemd.ResultUnknown || got.ExitCode != -1 {
 				t.Errorf("status after its death: got %+v", got)
 			}
@@ -445,9 +446,8 @@ func TestAdoptedAfterKill(t *testing.T) {
 	}
 }
 
-// TestKilledBeforeRecord kills an agent that has forked and hangs in writing the record: the
-// program must never begin.
-func TestKilledBeforeRecord(t *testing.T) {
+// The agent is killed after the fork, while it is blocked writing the record.
+func TestProgramNeverRunsIfAgentDiesBeforeRecording(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	must(t, unix.Mkfifo(filepath.Join(dir, "hang"), 0o600)) // see agent
@@ -482,7 +482,7 @@ func TestKilledBeforeRecord(t *testing.T) {
 	}
 }
 
-func TestRecordFails(t *testing.T) {
+func TestProgramNeverRunsIfRecordingFails(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	systemd.ReplaceSave(s, func() error { return unix.ENOSPC })
@@ -495,8 +495,7 @@ func TestRecordFails(t *testing.T) {
 	}
 }
 
-// TestNotOurs: a record whose process is another one by now is neither adopted nor killed.
-func TestNotOurs(t *testing.T) {
+func TestProcessWithReusedPIDIsNotAdoptedOrKilled(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string
@@ -507,8 +506,7 @@ func TestNotOurs(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			// The victim was started by somebody else altogether, but has the recorded pid, in a
-			// session of its own.
+			// The victim is an unrelated process that has the recorded PID and its own session.
 			victim := exec.Command("sleep", "1000")
 			victim.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 			must(t, victim.Start())
@@ -560,9 +558,9 @@ func startTime(t *testing.T, pid int) float64 {
 	return n
 }
 
-// TestLeftBehind: the main process died while no agent was there; what it left is killed before
-// anything else may start.
-func TestLeftBehind(t *testing.T) {
+// The main process died while no agent was running. Its remaining processes are killed before the
+// next start.
+func TestOrphansAreKilledBeforeStart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	said, next := lines(t)
@@ -600,7 +598,7 @@ func TestCorruptRecord(t *testing.T) {
 	}
 }
 
-func TestBadUnits(t *testing.T) {
+func TestInvalidUnitsAreRejected(t *testing.T) {
 	t.Parallel()
 	s, dir := supervise(t)
 	plain := filepath.Join(t.TempDir(), "plain")
@@ -630,7 +628,7 @@ func TestBadUnits(t *testing.T) {
 	}
 }
 
-func TestLogTurnsOverAtStart(t *testing.T) {
+func TestLogIsRotatedAtStart(t *testing.T) {
 	t.Parallel()
 	s, dir := supervise(t)
 	path := filepath.Join(dir, "db.log")

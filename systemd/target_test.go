@@ -46,8 +46,8 @@ func TestTargetCheck(t *testing.T) {
 	}
 }
 
-// TestTargetKill kills what a supervisor started, behind its back, as one does that lives on when
-// the agent does not.
+// TestTargetKill kills a supervised unit without involving the supervisor, as the guard does when
+// the agent is down.
 func TestTargetKill(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ name, script string }{
@@ -95,7 +95,7 @@ func TestTargetKill(t *testing.T) {
 			if st := settled(t, s, "db"); st.Active {
 				t.Errorf("status after the kill: got %+v, want it down", st)
 			}
-			must(t, target(t, s, "db").Kill(ctx)) // its record says now that it ended
+			must(t, target(t, s, "db").Kill(ctx)) // the record now says that the unit has exited
 		})
 	}
 }
@@ -112,10 +112,10 @@ func TestTargetStartedSince(t *testing.T) {
 		}
 	}
 	before := now() - 10*time.Millisecond // a tick
-	since("what was never started", before, false)
+	since("a unit that was never started", before, false)
 	must(t, s.Start(t.Context(), shell("db", "sleep 1000")))
-	since("what was started after it", before, true)
-	since("what was started before it", now(), false)
+	since("a unit started later", before, true)
+	since("a unit started earlier", now(), false)
 	must(t, db.Kill(t.Context()))
 	since("what has ended", before, false)
 }
@@ -164,12 +164,13 @@ func stopped(t *testing.T, ctx context.Context, pid int) {
 	}
 }
 
-func TestTargetKillOfNothing(t *testing.T) {
+func TestTargetKillWithoutProcesses(t *testing.T) {
 	t.Parallel()
 	s, dir := supervise(t)
 	must(t, target(t, s, "never").Kill(t.Context()))
 
-	// A record of another boot names a process that may be anybody's now: ours, here.
+	// The PID in a record from another boot may now belong to any process. Here it is the test's
+	// own.
 	other := `{"name":"old","pid":` + strconv.Itoa(os.Getpid()) + `,"start":1,"bootID":"another","startID":"x","exec":["x"]}`
 	must(t, os.WriteFile(dir+"/old.json", []byte(other), 0o600))
 	must(t, target(t, s, "old").Kill(t.Context()))
@@ -182,28 +183,28 @@ func TestTargetKillOfNothing(t *testing.T) {
 	must(t, os.Remove(dir+"/torn.json"))
 }
 
-// TestTargetKillInVain: what cannot be killed in time must not be taken for fenced. A context that
-// has ended leaves no time to see it.
-func TestTargetKillInVain(t *testing.T) {
+// A unit that cannot be killed in time must not count as fenced. The expired context leaves no time
+// to verify the kill.
+func TestTargetKillFailsIfUnverified(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	must(t, s.Start(t.Context(), shell("db", "sleep 1000")))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	// The kernel may be as fast as we are: then it was seen empty.
+	// The kernel may be fast enough for the unit to be seen empty.
 	if err := target(t, s, "db").Kill(ctx); err != nil && !errors.Is(err, systemd.ErrNotEmpty) {
 		t.Errorf("kill without any time: got %v, want ErrNotEmpty", err)
 	}
 	must(t, target(t, s, "db").Kill(t.Context()))
 }
 
-func TestProcess(t *testing.T) {
+func TestProcessKillMatchesStartTime(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
 	must(t, s.Start(t.Context(), shell("db", "sleep 1000")))
 	p, err := systemd.FindProcess(status(t, s, "db").PID)
 	must(t, err)
-	must(t, systemd.Process{PID: p.PID, Start: p.Start + 1}.Kill()) // another one that had the pid
+	must(t, systemd.Process{PID: p.PID, Start: p.Start + 1}.Kill()) // a different process with the same PID
 	if !systemd.ProcessAlive(p.PID) {
 		t.Fatal("a kill of another process that had the pid killed this one")
 	}

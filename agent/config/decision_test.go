@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// Each key has its reason on record.
-func TestEveryKeyHasAReason(t *testing.T) {
+// Every configuration key must be justified in the decision record.
+func TestEveryKeyIsInTheDecisionRecord(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("../../docs/decisions/0003-configuration.md")
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestKeysOfPostgreSQL(t *testing.T) {
+func TestPostgreSQLKeys(t *testing.T) {
 	t.Parallel()
 	for keys, want := range map[string]string{
 		"pgdata: /srv/pg, tablespace_dirs: /srv/ts, data_checksums: off, clone_from: replica": "",

@@ -12,21 +12,20 @@ import (
 	"ferryman/model"
 )
 
-// granting is what a leader has committed, as a granter reads it.
+// granting returns a callback that reports the given committed epoch and lease length to a granter.
 func granting(epoch uint64, length time.Duration) func() (uint64, model.Duration, error) {
 	return func() (uint64, model.Duration, error) { return epoch, model.Duration(length), nil }
 }
 
 func refusing() (uint64, model.Duration, error) { return 0, 0, model.ErrRefused }
 
-// primaryOf is a state whose primary of epoch has a lease of that length.
+// primaryOf returns a state whose primary has the given epoch and lease length.
 func primaryOf(epoch uint64, length time.Duration) model.State {
 	l := model.Duration(length)
 	return model.State{Primary: model.Primary{Node: "n1", Epoch: epoch, Lease: &model.Lease{Length: l, Longest: l}}}
 }
 
-// TestGranterView is about what a leader may say of grants: never that they are
-// older than they are.
+// TestGranterView checks that a leader never reports a grant as older than it is.
 func TestGranterView(t *testing.T) {
 	t.Parallel()
 	manual := primaryOf(1, 0)
@@ -51,8 +50,8 @@ func TestGranterView(t *testing.T) {
 	}{
 		{"a new leader counts as if it had just granted", []act{lead}, of1, time.Second, 0, 0},
 		{"however late it looks at the epoch", []act{lead, pass, pass, look(of1)}, of1, 4 * time.Second, time.Second, 0},
-		{"and goes on counting", []act{lead, look(of1), look(of1), look(of1)}, of1, 4 * time.Second, 3 * time.Second, 0},
-		{"a grant begins it anew", []act{lead, look(of1), look(of1), grant(1, 5*time.Second)}, of1, time.Second, 3 * time.Second, 0},
+		{"the count continues", []act{lead, look(of1), look(of1), look(of1)}, of1, 4 * time.Second, 3 * time.Second, 0},
+		{"a grant restarts the count", []act{lead, look(of1), look(of1), grant(1, 5*time.Second)}, of1, time.Second, 3 * time.Second, 0},
 		{"also before it looked", []act{lead, pass, grant(1, 5*time.Second)}, of1, time.Second, 0, 0},
 		{"a refusal does not", []act{lead, look(of1), refuse, refuse}, of1, 4 * time.Second, 3 * time.Second, 0},
 		{"the next leadership of the same node does", []act{lead, look(of1), look(of1), lead}, of1, time.Second, time.Second, 0},
@@ -86,7 +85,7 @@ func TestGranterView(t *testing.T) {
 	}
 }
 
-func TestGrantAnswersWhatIsCommitted(t *testing.T) {
+func TestGrantUsesTheCommittedState(t *testing.T) {
 	t.Parallel()
 	g := lease.NewGranter(func() time.Duration { return 0 })
 	if got, err := g.Grant(granting(1, time.Minute)); got != model.Duration(time.Minute) || err != nil {
@@ -97,9 +96,9 @@ func TestGrantAnswersWhatIsCommitted(t *testing.T) {
 	}
 }
 
-// A view that was taken after a failover was committed has seen every grant that
-// there will be: none is read before and counted after.
-func TestNoGrantSlipsPastAView(t *testing.T) {
+// A view taken after a failover was committed includes every grant. No grant can read the state
+// before the commit and be recorded after the view.
+func TestViewIncludesConcurrentGrants(t *testing.T) {
 	t.Parallel()
 	var clock atomic.Int64
 	g := lease.NewGranter(func() time.Duration { return time.Duration(clock.Load()) })

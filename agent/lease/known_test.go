@@ -21,8 +21,8 @@ func (willing) Give(context.Context, uint64) error               { return nil }
 func (willing) Given(context.Context) error                      { return nil }
 func (willing) Fenced(context.Context, uint64) bool              { return false }
 
-// After a restart it is found without any change of the state that the state is
-// as new as before, and the lease goes on running out meanwhile.
+// After a restart, Known can become true without a state change notification. The holder must
+// notice that soon, because the lease is expiring meanwhile.
 func TestALeaseIsRenewedSoonAfterTheStateIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()

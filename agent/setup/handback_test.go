@@ -60,7 +60,7 @@ func (h Host) contents(t *testing.T) (all string) {
 	return all
 }
 
-func TestInstancesHaveTheirOwnFiles(t *testing.T) {
+func TestEachInstanceGetsItsOwnFiles(t *testing.T) {
 	t.Parallel()
 	h, _, b := twoInstances(t, instanceYAML("441", "b"))
 	before := h.contents(t)
@@ -105,7 +105,7 @@ func TestInstancesShareNothing(t *testing.T) {
 	}
 }
 
-// fakeSystemctl stands in on machines without systemd. It makes the test serial.
+// fakeSystemctl replaces systemctl on machines without systemd. The test cannot be parallel.
 func fakeSystemctl(t *testing.T) {
 	t.Helper()
 	if _, err := exec.LookPath("systemctl"); err != nil {
@@ -172,7 +172,7 @@ func TestHandBackCanBeInterruptedAndRepeated(t *testing.T) {
 	}
 }
 
-func TestRootWritesOnlyPlainCommands(t *testing.T) {
+func TestHandBackAcceptsOnlyPlainUnitCommands(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{}, {"+/bin/sh"}, {"sh"}, {"/bin/true", ";", "+/bin/sh"}, {"/bin/true", "\nUser=root"}} {
 		h, cfg, _ := twoInstances(t, instanceYAML("441", "b"))

@@ -10,7 +10,7 @@ import (
 	"ferryman/agent/config"
 )
 
-func TestPGDataOfTheUnit(t *testing.T) {
+func TestPGDataIsReadFromTheUnit(t *testing.T) {
 	t.Parallel()
 	for override, want := range map[string]string{
 		"": "/var/lib/pgsql/15/data",

@@ -40,7 +40,7 @@ var (
 	}
 )
 
-// newRelocation sets up an image with the files, of which those in more come last.
+// newRelocation sets up an image with the files in host, and then adds those in more.
 func newRelocation(t *testing.T, host, more map[string]string) *Relocation {
 	t.Helper()
 	files := map[string]string{"etc/group": "ferryman:x:999:postgres\n", "etc/passwd": "postgres:x:26:27::/:/bin/sh\n"}

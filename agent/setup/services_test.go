@@ -13,7 +13,7 @@ import (
 
 func dropInOf(unit string) string { return dropInFor("", unit) }
 
-// image is the directory of a host with these files.
+// image returns the root directory of a host image that contains the given files.
 func image(t *testing.T, files map[string]string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -26,8 +26,8 @@ func image(t *testing.T, files map[string]string) string {
 	return root
 }
 
-// The agent may write what says who may log in, as the desired state does.
-func TestTheAgentMayWriteTheRulesOfPostgreSQL(t *testing.T) {
+// The agent must be able to write pg_hba.conf, because the desired state can define its rules.
+func TestAgentUnitMayWriteHBAFile(t *testing.T) {
 	t.Parallel()
 	root := image(t, map[string]string{
 		"etc/group": "ferryman:x:999:postgres\n",
@@ -88,7 +88,7 @@ func TestEachServiceHasItsUnit(t *testing.T) {
 		}
 	}
 
-	// One of them goes, and what was written for it with it.
+	// Removing a service also removes the files that were written for it.
 	cfg.Services = cfg.Services[1:]
 	if err := h.Apply(cfg, DefaultConfig); err != nil {
 		t.Fatal(err)

@@ -25,7 +25,7 @@ func owner(t *testing.T, path string) int {
 	return int(info.Sys().(*syscall.Stat_t).Uid)
 }
 
-func TestAllOfATreeIsGiven(t *testing.T) {
+func TestChownCoversTheWholeTree(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("gives files to another user; the lab runs this as root")
@@ -55,9 +55,9 @@ func TestAllOfATreeIsGiven(t *testing.T) {
 	}
 }
 
-// Whoever a tree belongs to until now puts links to another's in the place of its directories, at
-// each moment of it.
-func TestNothingOutsideOfATreeIsGiven(t *testing.T) {
+// The tree's current owner keeps replacing its directories with symlinks to another user's files
+// while the chown runs.
+func TestChownNeverLeavesTheTree(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("gives files to another user; the lab runs this as root")
@@ -93,7 +93,7 @@ func TestNothingOutsideOfATreeIsGiven(t *testing.T) {
 			n++
 		}
 	}()
-	missed := 0 // tries that met a link
+	missed := 0 // attempts that encountered a symlink
 	for range 100 {
 		if err := chownDir(nobody, nobody, tree, true); err != nil {
 			missed++
@@ -110,7 +110,7 @@ func TestNothingOutsideOfATreeIsGiven(t *testing.T) {
 	}
 }
 
-func TestTheUserGetsToWhatIsMade(t *testing.T) {
+func TestCreatedParentDirectoriesAreTraversable(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("gives files to another user; the lab runs this as root")
@@ -130,9 +130,9 @@ func TestTheUserGetsToWhatIsMade(t *testing.T) {
 	}
 }
 
-// Nothing is given over a link that leads out of its directory. What a person is told to do instead
-// does it.
-func TestWhatIsBehindALinkIsGivenByHand(t *testing.T) {
+// Setup does not chown through a symlink that leaves its directory. The command that the error
+// suggests to the operator must work.
+func TestSymlinkTargetNeedsManualChown(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("gives files to another user; the lab runs this as root")

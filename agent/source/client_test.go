@@ -16,7 +16,7 @@ import (
 	"ferryman/model"
 )
 
-// patience is for answers that are to come, on a machine that has other work.
+// patience is the timeout for expected responses. It allows for a busy machine.
 const patience = time.Minute
 
 func newClient(t *testing.T, handler http.HandlerFunc) *source.Client {
@@ -28,14 +28,14 @@ func newClient(t *testing.T, handler http.HandlerFunc) *source.Client {
 	return c
 }
 
-func TestRequestHostsIsOneObject(t *testing.T) {
+func TestRequestHostsSendsOneJSONObject(t *testing.T) {
 	t.Parallel()
 	var got string
 	c := newClient(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		got = r.Method + " " + r.URL.Path + " " + string(body)
 		w.WriteHeader(http.StatusAccepted)
-		_, _ = w.Write(make([]byte, 1<<20)) // an answer that nobody needs
+		_, _ = w.Write(make([]byte, 1<<20)) // a large body, which the client ignores
 	})
 	err := c.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 3, RemoveHosts: []string{"n4"}, LostHosts: []string{"n2"}, Term: 5, Generation: 7})
 	if err != nil {
@@ -65,8 +65,9 @@ func TestClientErrors(t *testing.T) {
 	}
 }
 
-// Who was not heard made no hosts, and may be asked again at once.
-func TestWhatWasNotHeard(t *testing.T) {
+// A request that was not delivered or was rejected has created no hosts, and can be retried
+// immediately.
+func TestUnheardIdentifiesRequestsWithoutEffect(t *testing.T) {
 	t.Parallel()
 	answers := func(code int) string {
 		return server(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }).URL
@@ -85,9 +86,9 @@ func TestWhatWasNotHeard(t *testing.T) {
 		{"a certificate that is not trusted", source.Remote{URL: untrusted.URL}, true},
 		{"no token to send", source.Remote{URL: answers(200), TokenFile: filepath.Join(t.TempDir(), "none")}, true},
 		{"not authorized", source.Remote{URL: answers(401)}, true},
-		{"it is busy", source.Remote{URL: answers(503)}, true},
-		{"it broke", source.Remote{URL: answers(500)}, false},
-		{"what is behind the proxy broke", source.Remote{URL: answers(502)}, false},
+		{"service unavailable", source.Remote{URL: answers(503)}, true},
+		{"internal server error", source.Remote{URL: answers(500)}, false},
+		{"bad gateway", source.Remote{URL: answers(502)}, false},
 		{"the answer was lost", source.Remote{URL: server(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).URL}, false},
 	} {
 		c, err := source.NewClient(test.remote)
@@ -100,9 +101,9 @@ func TestWhatWasNotHeard(t *testing.T) {
 	}
 }
 
-// A request that is sent elsewhere on its host stays what it was: as a GET it
-// would ask for nothing, and count as answered. The token goes to no other host.
-func TestARequestStaysWhatItWasWhenRedirected(t *testing.T) {
+// A redirect within the host preserves the request. As a GET, it would request nothing and still
+// count as a success. The token is never sent to another host.
+func TestRedirectPreservesMethodAndBody(t *testing.T) {
 	t.Parallel()
 	var leaked atomic.Bool
 	elsewhere := server(t, func(http.ResponseWriter, *http.Request) { leaked.Store(true) })
@@ -111,14 +112,14 @@ func TestARequestStaysWhatItWasWhenRedirected(t *testing.T) {
 	for _, test := range []struct {
 		code    int
 		to      string
-		want    string // what the server was asked last; empty if the request fails
+		want    string // the last request that the server received; empty if the request fails
 		unheard bool
 	}{
 		{301, "/desired_hosts/", `POST {"numDesiredHosts":3} application/json Bearer secret`, false},
 		{302, "/desired_hosts/", `POST {"numDesiredHosts":3} application/json Bearer secret`, false},
 		{307, "/desired_hosts/", `POST {"numDesiredHosts":3} application/json Bearer secret`, false},
 		{308, "/desired_hosts/", `POST {"numDesiredHosts":3} application/json Bearer secret`, false},
-		{303, "/desired_hosts/", "", false}, // it may have been taken, and its result lie there
+		{303, "/desired_hosts/", "", false}, // the request may have been processed already
 		{301, elsewhere.URL + "/desired_hosts", "", true},
 		{308, elsewhere.URL + "/desired_hosts", "", true},
 	} {
@@ -176,7 +177,7 @@ func TestCurrentHosts(t *testing.T) {
 	}
 }
 
-func TestMinimalIsFoundOut(t *testing.T) {
+func TestMinimalServerIsDetected(t *testing.T) {
 	t.Parallel()
 	code := http.StatusNotFound
 	c := newClient(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) })
@@ -236,7 +237,7 @@ func TestLastReport(t *testing.T) {
 		})
 	}
 
-	// Without Age two clocks are compared, of which one may be ahead.
+	// Without an Age header, the age depends on two clocks, and one may be ahead.
 	ahead := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
 	c := newClient(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `{"time":"`+ahead+`"}`) })
 	if _, age, err := c.LastReport(t.Context()); err != nil || age != 0 {
@@ -244,8 +245,8 @@ func TestLastReport(t *testing.T) {
 	}
 }
 
-// Servers write JSON with a byte-order mark, too.
-func TestParseHostsReadsWhatServersWrite(t *testing.T) {
+// Some servers write JSON with a byte-order mark.
+func TestParseHostsAcceptsCommonEncodings(t *testing.T) {
 	t.Parallel()
 	for _, list := range []string{`["n1", "n2:7440"]`, "\ufeff[\"n1\",\r\n\"n2:7440\"]", string(wide(`["n1", "n2:7440"]`))} {
 		if hosts, err := source.ParseHosts([]byte(list)); err != nil || len(hosts) != 2 || hosts[1].Name != "n2" {

@@ -16,7 +16,7 @@ import (
 	"ferryman/model"
 )
 
-// key is the same in every run: n makes it another one.
+// key returns a deterministic key for each n.
 func key(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
 func keys(t testing.TB, need int, of ...byte) source.Keys {
@@ -32,7 +32,7 @@ func keys(t testing.TB, need int, of ...byte) source.Keys {
 	return k
 }
 
-// sign puts text into an envelope that these keys signed.
+// sign returns an envelope with text, signed by the given keys.
 func sign(text string, by ...byte) source.Envelope {
 	e := source.Envelope{Type: source.PayloadType, Payload: []byte(text)}
 	for _, n := range by {
@@ -43,8 +43,8 @@ func sign(text string, by ...byte) source.Envelope {
 
 const orders7 = "cluster: orders\ngeneration: 7\nnodes: 3\n"
 
-// The format cannot drift: what an earlier release signed stays good.
-func TestTheGoldenEnvelope(t *testing.T) {
+// The format must not change: envelopes signed by earlier releases must stay valid.
+func TestGoldenEnvelopeStaysValid(t *testing.T) {
 	t.Parallel()
 	golden, err := os.ReadFile("testdata/golden.dsse.json")
 	if err != nil {
@@ -67,9 +67,9 @@ func TestTheGoldenEnvelope(t *testing.T) {
 	}
 }
 
-// The example of DSSE's own specification, so that other tools' envelopes are
-// understood: what is signed is "DSSEv1 29 http://example.com/HelloWorld 11 hello world".
-func TestWhatIsSignedIsThatOfDSSE(t *testing.T) {
+// This is the example from the DSSE specification, which ensures compatibility with other tools.
+// The signed message is "DSSEv1 29 http://example.com/HelloWorld 11 hello world".
+func TestSignedMessageMatchesDSSESpec(t *testing.T) {
 	t.Parallel()
 	e := source.Envelope{Type: "http://example.com/HelloWorld", Payload: []byte("hello world")}
 	if got, want := string(source.PAE(e)), "DSSEv1 29 http://example.com/HelloWorld 11 hello world"; got != want {
@@ -94,17 +94,17 @@ func TestVerify(t *testing.T) {
 		keys source.Keys
 		raw  []byte
 		last source.Mark
-		want string // in the refusal; "" for a good one
+		want string // a substring of the error; "" if the envelope is valid
 	}{
-		"good":                         {one, good.Marshal(), source.Mark{}, ""},
-		"the same again":               {one, good.Marshal(), seen, ""},
-		"the same content signed anew": {one, sign("# a comment\n"+orders7, 1).Marshal(), seen, ""},
-		"a newer one":                  {one, sign("cluster: orders-0123\ngeneration: 8\nnodes: 3", 1).Marshal(), seen, ""},
-		"in JSON":                      {one, sign(`{"cluster":"orders","generation":7,"nodes":3}`, 1).Marshal(), seen, ""},
-		"spread over lines":            {one, indent(t, good.Marshal()), seen, ""},
-		"saved as UTF-16":              {one, wide(string(good.Marshal())), seen, ""},
-		"saved with a mark":            {one, []byte("\ufeff" + string(good.Marshal())), seen, ""},
-		"signed as UTF-16":             {one, sign(string(wide(orders7)), 1).Marshal(), seen, ""},
+		"good":                          {one, good.Marshal(), source.Mark{}, ""},
+		"the same again":                {one, good.Marshal(), seen, ""},
+		"the same content signed again": {one, sign("# a comment\n"+orders7, 1).Marshal(), seen, ""},
+		"a newer one":                   {one, sign("cluster: orders-0123\ngeneration: 8\nnodes: 3", 1).Marshal(), seen, ""},
+		"in JSON":                       {one, sign(`{"cluster":"orders","generation":7,"nodes":3}`, 1).Marshal(), seen, ""},
+		"spread over lines":             {one, indent(t, good.Marshal()), seen, ""},
+		"saved as UTF-16":               {one, wide(string(good.Marshal())), seen, ""},
+		"saved with a mark":             {one, []byte("\ufeff" + string(good.Marshal())), seen, ""},
+		"signed as UTF-16":              {one, sign(string(wide(orders7)), 1).Marshal(), seen, ""},
 		"signed as UTF-16, then recoded": {one, change(sign(string(wide(orders7)), 1), func(e *source.Envelope) { e.Payload = []byte(orders7) }).Marshal(), seen,
 			"does not match the content"},
 		"base64 for URLs":               {one, urlSafe(t, good.Marshal()), seen, ""},
@@ -119,7 +119,7 @@ func TestVerify(t *testing.T) {
 		"empty":                         {one, nil, seen, "the desired state is not signed"},
 		"an envelope in YAML":           {one, []byte("payload: eA==\npayloadType: x\nsignatures: []"), seen, "the desired state is not signed"},
 		"signatures taken off":          {one, sign(orders7).Marshal(), seen, "has no signature, but needs 1"},
-		"by nobody who is trusted":      {one, sign(orders7, 2).Marshal(), seen, fmt.Sprintf("the signing key %q is not trusted", key(2).Public().ID[:16])},
+		"only an untrusted signer":      {one, sign(orders7, 2).Marshal(), seen, fmt.Sprintf("the signing key %q is not trusted", key(2).Public().ID[:16])},
 		"by nobody, with a stolen hint": {one, change(sign(orders7, 2), hint(key(1).Public().ID)).Marshal(), seen, "does not match the content"},
 		"by nobody, without a hint":     {one, change(sign(orders7, 2), hint("")).Marshal(), seen, "without a key ID matches none"},
 		"one of two":                    {two, sign(orders7, 1).Marshal(), seen, "has 1 of the 2 required signatures by trusted keys"},
@@ -167,7 +167,7 @@ func other(payloadType string) source.Envelope {
 	return e
 }
 
-// wide is UTF-16 as Notepad and PowerShell save it.
+// wide encodes text as UTF-16, as Notepad and PowerShell do.
 func wide(text string) []byte {
 	raw := []byte("\xff\xfe")
 	for _, unit := range utf16.Encode([]rune(text)) {
@@ -194,7 +194,7 @@ func indent(t *testing.T, raw []byte) []byte {
 	return out.Bytes()
 }
 
-// urlSafe writes an envelope in the other alphabet, without padding.
+// urlSafe re-encodes an envelope in URL-safe base64 without padding.
 func urlSafe(t *testing.T, raw []byte) []byte {
 	t.Helper()
 	e, err := source.ParseEnvelope(raw)
@@ -205,7 +205,7 @@ func urlSafe(t *testing.T, raw []byte) []byte {
 	return fmt.Appendf(nil, `{"payload":%q,"payloadType":%q,"signatures":[{"sig":%q}],"more":1}`, encode(e.Payload), e.Type, encode(e.Signatures[0].Sig))
 }
 
-func TestParseEnvelopeRefuses(t *testing.T) {
+func TestParseEnvelopeRejectsInvalidInput(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		`{}`:                                 "payload is missing",
@@ -213,7 +213,7 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 		`{"payload":null,"payloadType":"x"}`: "payload is missing",
 		`{"payload":"eA","payloadType":"x","signatures":[]} {}`:                "unexpected data after the JSON object",
 		`{"payload":"e A=","payloadType":"x"}`:                                 "payload is not base64",
-		`{"payload":"eB==","payloadType":"x"}`:                                 "payload is not base64", // bits that mean nothing
+		`{"payload":"eB==","payloadType":"x"}`:                                 "payload is not base64", // nonzero padding bits
 		`{"payload":"eA==\n","payloadType":"x"}`:                               "payload is not base64",
 		`{"payload":"eA==","payloadType":"x","signatures":[{}]}`:               "signatures[0].sig is not base64",
 		`{"payload":"eA==","payloadType":"x","signatures":[{"sig":"?"}]}`:      "signatures[0].sig is not base64",
@@ -233,8 +233,8 @@ func many(n int) string {
 	return strings.TrimSuffix(strings.Repeat(`{"sig":"eA=="},`, n), ",")
 }
 
-// The largest document fits in its envelope, with as many signatures as are read.
-func TestTheLargestEnvelopeIsRead(t *testing.T) {
+// The largest desired state fits in an envelope with the maximum number of signatures.
+func TestLargestEnvelopeIsAccepted(t *testing.T) {
 	t.Parallel()
 	text := orders7 + "# "
 	text += strings.Repeat("x", source.MaxDocument-len(text))
@@ -244,7 +244,7 @@ func TestTheLargestEnvelopeIsRead(t *testing.T) {
 	}
 }
 
-func TestSigningAgainReplaces(t *testing.T) {
+func TestSigningAgainReplacesTheSignature(t *testing.T) {
 	t.Parallel()
 	e := sign(orders7, 1, 2)
 	e.Sign(key(1))
@@ -262,7 +262,7 @@ func sorted(of ...source.PrivateKey) []string {
 	return ids
 }
 
-func TestReadUnderstandsBoth(t *testing.T) {
+func TestReadAcceptsSignedAndUnsignedInput(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		orders7:                            "",
@@ -279,8 +279,8 @@ func TestReadUnderstandsBoth(t *testing.T) {
 	}
 }
 
-// Whatever is served, nothing is good that a trusted key did not sign, errors
-// are short, and what is good is so again as it is kept.
+// For any input, only content signed by a trusted key is accepted, errors are short, and an
+// accepted envelope is still valid in its stored form.
 func FuzzEnvelope(f *testing.F) {
 	trusted := keys(f, 1, 1)
 	for _, e := range []source.Envelope{sign(orders7, 1), sign(orders7, 2), sign(orders7), other("x"), sign("nodes: [", 1)} {
@@ -309,7 +309,7 @@ func FuzzEnvelope(f *testing.F) {
 			return
 		}
 		if string(e.Payload) != signed {
-			t.Fatalf("nobody signed this: %q", e.Payload)
+			t.Fatalf("accepted an unsigned payload: %q", e.Payload)
 		}
 		if kept, _, err := trusted.Verify(e.Marshal(), "orders", source.Mark{Generation: 7, Digest: source.Digest(d)}); err != nil || kept.Generation != 7 {
 			t.Fatalf("good, but not as it is kept: %v", err)

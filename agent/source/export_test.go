@@ -1,4 +1,4 @@
 package source
 
-// PAE is what is signed.
+// PAE returns DSSE's pre-authentication encoding, which is the signed message.
 func PAE(e Envelope) []byte { return e.signed() }

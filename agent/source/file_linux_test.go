@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-func TestFileThatMayBeIncomplete(t *testing.T) {
+func TestPossiblyIncompleteFileIsHeldBack(t *testing.T) {
 	t.Parallel()
 	const head, tail = "nodes: 3\ndatabase:\n  engine: redis\n", "  failover: {mode: automatic}\nrollout:\n  windows:\n"
 	const window = "  - Sun 02:00-05:00 UTC\n"
@@ -41,7 +41,7 @@ func TestFileThatMayBeIncomplete(t *testing.T) {
 	for name, test := range map[string]struct {
 		write     func(path string)
 		want, why string
-		seconds   time.Duration // at least, and less than three more
+		seconds   time.Duration // the expected delay, with a tolerance of 3 s
 	}{
 		"renamed":         {func(path string) { replace(t, path, part) }, part, "", 0},
 		"drops nothing":   {inPlace(whole), whole, "", 0},

@@ -41,7 +41,7 @@ func fetch(ctx context.Context, s source.Source, etag string) <-chan fetched {
 	return done
 }
 
-func TestFileTellsEachContentOnce(t *testing.T) {
+func TestFileReturnsEachContentOnce(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "desired.yaml")
 	replace(t, path, "nodes: 3")
@@ -85,7 +85,7 @@ func TestFileTellsEachContentOnce(t *testing.T) {
 	})
 }
 
-func TestFileLeavesAHalfWrittenContentAlone(t *testing.T) {
+func TestFileWaitsForStableContent(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "desired.yaml")
 	replace(t, path, "nodes: 1")
@@ -104,7 +104,7 @@ func TestFileLeavesAHalfWrittenContentAlone(t *testing.T) {
 	})
 }
 
-func TestFileTellsAnErrorOnce(t *testing.T) {
+func TestFileReturnsEachErrorOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "desired.yaml")
@@ -125,7 +125,7 @@ func TestFileTellsAnErrorOnce(t *testing.T) {
 	})
 }
 
-func TestFileRefuses(t *testing.T) {
+func TestFileRejectsUnusableFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	pipe, big := filepath.Join(dir, "pipe"), filepath.Join(dir, "big")
@@ -133,7 +133,7 @@ func TestFileRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	replace(t, big, "")
-	if err := os.Truncate(big, 1<<40); err != nil { // a hole
+	if err := os.Truncate(big, 1<<40); err != nil { // a sparse file
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{dir: "not a regular file", pipe: "not a regular file", "/dev/zero": "not a regular file", big: "too large"} {
@@ -144,7 +144,7 @@ func TestFileRefuses(t *testing.T) {
 	}
 }
 
-func TestFileEndsWithItsContext(t *testing.T) {
+func TestFileFetchStopsOnCancel(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "desired.yaml")
 	replace(t, path, "nodes: 3")

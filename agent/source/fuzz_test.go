@@ -11,8 +11,7 @@ import (
 	"ferryman/model"
 )
 
-// What Parse accepts is valid, and means the same when it is written again;
-// what it refuses is told in few words. It never panics.
+// Parse never panics. Accepted input is valid and survives a round trip, and errors are short.
 func FuzzParse(f *testing.F) {
 	paths, _ := filepath.Glob("../../configs/desired/*.yaml")
 	for _, path := range paths {

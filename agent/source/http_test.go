@@ -164,7 +164,7 @@ func TestHTTPFollowsARedirectOnTheSameHost(t *testing.T) {
 	}
 }
 
-func TestHTTPTokenIsReadAnew(t *testing.T) {
+func TestHTTPTokenIsRereadForEachRequest(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "token")
 	replace(t, path, "one\n")
@@ -204,9 +204,9 @@ func TestHTTPTrustsItsCAOnly(t *testing.T) {
 	}
 }
 
-func TestHTTPDownThenUp(t *testing.T) {
+func TestHTTPRecoversAfterOutage(t *testing.T) {
 	t.Parallel()
-	up := false // Fetch is called by one at a time
+	up := false // Fetch is never called concurrently
 	s := newHTTP(t, source.Remote{URL: "http://127.0.0.1:9", Transport: peer(func(*http.Request) (*http.Response, error) {
 		if !up {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
@@ -222,7 +222,7 @@ func TestHTTPDownThenUp(t *testing.T) {
 	}
 }
 
-func TestNewHTTPRefuses(t *testing.T) {
+func TestNewHTTPRejectsInvalidSettings(t *testing.T) {
 	t.Parallel()
 	for _, bad := range []string{"", "x", "ftp://h/x", "http://", "http://u:hunter2@ h/", "/etc/x"} {
 		if _, err := source.NewHTTP(source.Remote{URL: bad}); !errors.Is(err, model.ErrInvalid) || strings.Contains(err.Error(), "hunter2") {
@@ -231,7 +231,7 @@ func TestNewHTTPRefuses(t *testing.T) {
 	}
 }
 
-// peer is a server in virtual time.
+// peer is a fake HTTP transport for tests in virtual time.
 type peer func(*http.Request) (*http.Response, error)
 
 func (p peer) RoundTrip(r *http.Request) (*http.Response, error) { return p(r) }
@@ -240,8 +240,7 @@ func respond(status int, etag, body string) (*http.Response, error) {
 	return &http.Response{StatusCode: status, ContentLength: int64(len(body)), Header: http.Header{"Etag": {etag}}, Body: io.NopCloser(strings.NewReader(body))}, nil
 }
 
-// count makes requests on an unchanged document for an hour, and returns how
-// many there were.
+// count polls an unchanged desired state for an hour, and returns the number of requests.
 func count(t *testing.T, desired bool, answer func(*http.Request) (*http.Response, error)) int {
 	requests := 0
 	r := source.Remote{URL: "http://h", Interval: time.Minute, Transport: peer(func(r *http.Request) (*http.Response, error) {
@@ -269,7 +268,7 @@ func count(t *testing.T, desired bool, answer func(*http.Request) (*http.Respons
 	return requests
 }
 
-func TestHTTPPace(t *testing.T) {
+func TestHTTPPollingRate(t *testing.T) {
 	t.Parallel()
 	hold := func(r *http.Request, d time.Duration) error {
 		select {
@@ -373,7 +372,7 @@ func TestHTTPBacksOff(t *testing.T) {
 	})
 }
 
-func TestHTTPAServerThatChangesAlwaysIsSlowedDown(t *testing.T) {
+func TestHTTPLimitsRateIfContentAlwaysChanges(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		body := "x"

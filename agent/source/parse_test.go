@@ -30,7 +30,7 @@ func TestParseMinimal(t *testing.T) {
 	}
 }
 
-// The examples are what users begin with.
+// Users start from the examples, so they must be valid.
 func TestParseExamples(t *testing.T) {
 	t.Parallel()
 	paths, err := filepath.Glob("../../configs/desired/*.yaml")
@@ -84,18 +84,18 @@ func TestParseFull(t *testing.T) {
 	}
 }
 
-// rest is a document to which one mistake is added, from line 3 on.
+// rest is a valid desired state. Each case appends one mistake, starting at line 3.
 const rest = "nodes: 3\ngeneration: 1\n"
 
 const archive = "{url: \"https://x/y\", sha256: \"" + hex64 + "\", size: 1}"
 
 const hex64 = "00000000000000000000000000000000000000000000000000000000000000ff"
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejectsInvalidInput(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		text string
-		want []string // each part of the message
+		want []string // substrings of the error
 	}{
 		"unknown key":           {rest + "rollout:\n  canary: 1\n  bake: 1s\n  stepDeadline: 1m\n  maxUnavailible: 1\n", []string{"orders.yaml:7: rollout.maxUnavailible: unknown key; did you mean maxUnavailable?"}},
 		"wrong case":            {"Nodes: 3\n", []string{"orders.yaml:1: Nodes: unknown key; did you mean nodes?", "nodes: is missing"}},
@@ -230,7 +230,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-func TestParseAcceptsWhatJSONMay(t *testing.T) {
+func TestParseAcceptsJSONSyntax(t *testing.T) {
 	t.Parallel()
 	text := "{\n\t\"nodes\": 3,\n\t\"database\": {\"parameters\": {\"a\\u0062\": \"x\\/\\ud83d\\ude00\\\\/\"}}\n}"
 	doc, err := source.Parse([]byte(text), "")
@@ -242,8 +242,8 @@ func TestParseAcceptsWhatJSONMay(t *testing.T) {
 	}
 }
 
-// The same document as people, their editors and their templates write it.
-func TestParseReadsWhatWasMeant(t *testing.T) {
+// Each text is the same desired state, as different users, editors and templates write it.
+func TestParseAcceptsEquivalentSpellings(t *testing.T) {
 	t.Parallel()
 	const plain = "nodes: 3\nexpires: 2027-01-01T00:00:00Z\npaused: true\nrollout: {keepVersions: 2}\ndatabase: {parameters: {databases: \"32\"}}\n"
 	want, err := source.Parse([]byte(plain), "")
@@ -273,7 +273,7 @@ func TestParseReadsWhatWasMeant(t *testing.T) {
 	}
 }
 
-func TestParseKeepsCanaryZeroAndUnset(t *testing.T) {
+func TestParseDistinguishesZeroCanaryFromUnset(t *testing.T) {
 	t.Parallel()
 	unset, err1 := source.Parse([]byte("nodes: 3\n"), "")
 	zero, err2 := source.Parse([]byte("nodes: 3\nrollout: {canary: 0, bake: 0s}\n"), "")
@@ -288,7 +288,7 @@ func TestParseKeepsCanaryZeroAndUnset(t *testing.T) {
 	}
 }
 
-func TestValidateNeedsNoText(t *testing.T) {
+func TestValidateWorksWithoutSourceText(t *testing.T) {
 	t.Parallel()
 	err := source.Validate(model.Document{Nodes: -1, Rollout: model.Policy{MaxUnavailable: -2}})
 	want := "nodes: is -1; expected 1 to 1000\nrollout.maxUnavailable: must be at least 1"
@@ -300,7 +300,7 @@ func TestValidateNeedsNoText(t *testing.T) {
 	}
 }
 
-func TestDigestIsOfTheContent(t *testing.T) {
+func TestDigestDependsOnlyOnContent(t *testing.T) {
 	t.Parallel()
 	digest := func(text string) string {
 		t.Helper()

@@ -19,7 +19,7 @@ func utf16of(order binary.AppendByteOrder, s string) (raw []byte) {
 	return raw
 }
 
-func TestDecodeReadsWhatEditorsSave(t *testing.T) {
+func TestDecodeAcceptsCommonEncodings(t *testing.T) {
 	t.Parallel()
 	const want = "nodes: 3 # drei für 😀\n"
 	for name, raw := range map[string][]byte{
@@ -41,7 +41,7 @@ func TestDecodeReadsWhatEditorsSave(t *testing.T) {
 	}
 }
 
-func TestDecodeNamesWhatItCannotRead(t *testing.T) {
+func TestDecodeExplainsUnsupportedEncodings(t *testing.T) {
 	t.Parallel()
 	for raw, want := range map[string]string{
 		"nodes: 3\n# f\xfcr\n": "line 2: the file is not UTF-8 text: it contains the byte 0xfc; save the file as UTF-8",
@@ -53,8 +53,7 @@ func TestDecodeNamesWhatItCannotRead(t *testing.T) {
 	}
 }
 
-// The messages are of a parser that may say other words one day: so they are
-// made by it.
+// The errors come from the real parser, because its wording may change.
 func TestSyntaxNamesTheCharacter(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ yaml, want string }{
@@ -67,7 +66,7 @@ func TestSyntaxNamesTheCharacter(t *testing.T) {
 		{"a:\u00a03\nb: 4\n", "line 1: the line contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
 		{"x: 1\na:\u00a03\n# here\n\nb: 4\n", "line 2: the line contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
 		{"x: 1\na：3\nb: 4\n", "line 2: the line contains a full-width colon (U+FF1A), which YAML treats as a letter; replace it with the ASCII character"},
-		// What may stand there is not to blame.
+		// Such characters are allowed in comments and quoted strings, and are not blamed.
 		{"# a\u00a0note\na: \"\u00a0\"\nb: [3\nc: 4", ""},
 		{"{\n\t\"a\": 3,,\n}", ""},
 	} {

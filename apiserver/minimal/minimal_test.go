@@ -13,7 +13,7 @@ import (
 	"ferryman/model"
 )
 
-// slow is machinery whose hosts count only once they are booted.
+// slow is a backend that lists hosts only after they have booted.
 type slow struct {
 	mu              sync.Mutex
 	booting, booted []string
@@ -45,7 +45,7 @@ func (s *slow) boot() {
 	s.booted, s.booting = append(s.booted, s.booting...), nil
 }
 
-func TestTheConvention(t *testing.T) {
+func TestMinimalServerFollowsTheThreeEndpointConvention(t *testing.T) {
 	t.Parallel()
 	hosts := &slow{}
 	server := minimal.New(hosts, []byte(`{"NumberReplicas": 3}`))
@@ -81,12 +81,12 @@ func TestTheConvention(t *testing.T) {
 		}
 	}
 	current("")
-	// Asked twice while nothing has booted, it makes twice as many.
+	// Two requests before any host has booted create twice as many hosts.
 	ask(source.HostRequest{NumDesiredHosts: 2, Term: 5, Generation: 1})
 	ask(source.HostRequest{NumDesiredHosts: 2, Term: 5, Generation: 1})
 	hosts.boot()
 	current("n1 n2 n3 n4")
-	// It stops hosts of its own choice, and heeds neither names nor terms.
+	// The server chooses which hosts to stop, and ignores names and Raft terms.
 	ask(source.HostRequest{NumDesiredHosts: 3, RemoveHosts: []string{"n4"}, Term: 1})
 	current("n2 n3 n4")
 	if got, want := server.Requests(), []int{2, 2, 3}; !slices.Equal(got, want) {

@@ -122,7 +122,7 @@ func TestRedoLogMustFitTheDisk(t *testing.T) {
 	}
 }
 
-func TestSmallerRedoLogNeedsNoRoomForTheOld(t *testing.T) {
+func TestSmallerRedoLogReusesTheOldLogsSpace(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productRonDB, 1)
 	c.create("release/bin/ndb_config", fakeNDBConfig)

@@ -93,7 +93,7 @@ func TestAdoptedSettingsAreKept(t *testing.T) {
 
 // This test is not parallel: a process that another test forks would keep the closed listener open
 // until its exec, and connections would be reset instead of refused.
-func TestRefusalProvesThatManagementIsAlive(t *testing.T) {
+func TestManagementRefusalCountsAsAlive(t *testing.T) {
 	c := newFakeCluster(t, productNDB, 49)
 	c.server.Reply("get status", "Authorization failed\nError: Requires TLS\n\n")
 	if in := c.status(); !in.Running || in.Version == "" || !strings.Contains(in.Unobservable, "TLS") {

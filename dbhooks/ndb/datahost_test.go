@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
+func TestDataNodeParametersAreCheckedAgainstTheHost(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name, value string
@@ -45,7 +45,7 @@ func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
 	}
 }
 
-func TestLargerRedoLogNeedsRoom(t *testing.T) {
+func TestLargerRedoLogNeedsDiskSpace(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
 	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
@@ -56,7 +56,7 @@ func TestLargerRedoLogNeedsRoom(t *testing.T) {
 	expectError(t, blocked(result.Blockers...), "of free space")
 }
 
-func TestOutOfMemoryKillIsNamed(t *testing.T) {
+func TestOutOfMemoryKillIsReported(t *testing.T) {
 	t.Parallel()
 	kills := oomKills()
 	if kills == nil {

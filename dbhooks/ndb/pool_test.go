@@ -41,7 +41,7 @@ func TestPoolSlots(t *testing.T) {
 		}
 	}
 	expect("8", map[int]string{57: "127.0.0.57", 72: "", 73: "127.0.0.57", 170: "127.0.0.58", 184: ""}, 185)
-	expect("1", nil, 184) // unused slots go, as in the rollback of a larger pool
+	expect("1", nil, 184) // unused slots are removed, as when a larger pool is rolled back
 	c.connect(154)
 	expect("1", map[int]string{153: "127.0.0.57", 184: ""}, 152)
 }

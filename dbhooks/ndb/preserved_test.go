@@ -64,7 +64,7 @@ func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
 	}
 }
 
-func TestLackOfRoomIsKnownBeforeTheStop(t *testing.T) {
+func TestLackOfDiskSpaceIsDetectedBeforeTheStop(t *testing.T) {
 	t.Parallel()
 	const want = "of free space"
 	for name, tt := range map[string]struct {

@@ -289,7 +289,7 @@ func (c *realCluster) restart(id int) {
 	c.start(id)
 }
 
-// kill is a power loss.
+// kill simulates a power loss on the given nodes.
 func (c *realCluster) kill(ids ...int) {
 	for _, id := range ids {
 		must(c.t, syscall.Kill(-c.nodes[id].cmd.Process.Pid, syscall.SIGKILL))

@@ -15,8 +15,8 @@ func access(lines ...string) model.Args {
 	return model.Args{Parameters: model.Database{Access: lines}.Target().Parameters}
 }
 
-// letsIn tells whether a role with the password gets in.
-func (n *instance) letsIn(role string) bool {
+// admits reports whether a role can log in with the password.
+func (n *instance) admits(role string) bool {
 	n.t.Helper()
 	c, err := pgconn.ParseConfig("sslmode=disable dbname=postgres user=" + role + " host=" + strings.Replace(n.cfg.Address, ":", " port=", 1))
 	if err != nil {
@@ -30,9 +30,9 @@ func (n *instance) letsIn(role string) bool {
 	return conn.Close(n.t.Context()) == nil
 }
 
-// Who may log in is the same on every node, whoever is the primary, without a restart; what a
-// server would not take is found before, and the host's own rules come back.
-func TestAccess(t *testing.T) {
+// Managed access rules apply on every node without a restart, whichever node is the primary.
+// Invalid rules are rejected beforehand, and the host's own rules can be restored.
+func TestManagedAccessRules(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	quoted := strings.ReplaceAll(password, "'", "''")
@@ -50,8 +50,8 @@ func TestAccess(t *testing.T) {
 	holds := func(when string, others bool) {
 		t.Helper()
 		for _, n := range both {
-			if !n.letsIn("app") || n.letsIn("other") != others {
-				t.Errorf("%s: %s lets app in: %t, other: %t; want others %t", when, n.cfg.Address, n.letsIn("app"), n.letsIn("other"), others)
+			if !n.admits("app") || n.admits("other") != others {
+				t.Errorf("%s: %s lets app in: %t, other: %t; want others %t", when, n.cfg.Address, n.admits("app"), n.admits("other"), others)
 			}
 		}
 	}
@@ -80,13 +80,13 @@ func TestAccess(t *testing.T) {
 	<-replica.ended
 	replica.must(model.OpConfigure, access("host all app all scram-sha-256"))
 	replica.start()
-	if !replica.letsIn("app") || replica.letsIn("other") {
+	if !replica.admits("app") || replica.admits("other") {
 		t.Error("rules of a server that was down do not hold from its next start on")
 	}
 	for _, n := range both {
 		n.must(model.OpConfigure, model.Args{})
 	}
-	holds("without rules of the document", true)
+	holds("without rules in the desired state", true)
 	if now := file(primary); now != own {
 		t.Errorf("the host's own rules: got\n%s\nwant\n%s", now, own)
 	}

@@ -62,7 +62,7 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	warnsAsExpected := noWarnings
 	rulesBecome := func(want string) {
 		t.Helper()
-		n.tended(want, func(in model.Instance) bool {
+		n.untilWithUpkeep(want, func(in model.Instance) bool {
 			return warnsAsExpected(in) && want == admin(`select concat_ws(' ', min(type),
 				string_agg(address, ','), min(auth_method)) from pg_hba_file_rules where user_name <> '{all}'`)
 		})
@@ -79,7 +79,7 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	secured.Parameters["ssl_cert_file"], secured.Parameters["ssl_key_file"] = cert, cert
 	n.must(model.OpConfigure, secured)
 	rulesBecome("hostssl 127.0.0.3,::1,samehost scram-sha-256")
-	if n.letsIn("postgres") {
+	if n.admits("postgres") {
 		t.Error("the agent's role can log in without TLS")
 	}
 	verifying := *n

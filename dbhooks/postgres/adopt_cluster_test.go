@@ -11,22 +11,23 @@ import (
 	"ferryman/model"
 )
 
-// byItsOwner runs a program of PostgreSQL's as a person does.
-func (n *instance) byItsOwner(name string, args ...string) *exec.Cmd {
+// manualCommand returns a command that runs a PostgreSQL program as an operator would.
+func (n *instance) manualCommand(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(filepath.Dir(n.cfg.Program), name), append(args, "-D", filepath.Join(n.cfg.Dir, "data"))...)
 	cmd.Env, cmd.Dir = []string{"PGPASSWORD=" + password}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
 	return cmd
 }
 
-// setUpByHand makes data by that program, and starts a server with them that knows nothing of us.
+// setUpByHand creates a data directory with the named program, and starts an unmanaged server on
+// it.
 func (n *instance) setUpByHand(name string, args ...string) (pid int) {
 	n.t.Helper()
-	if said, err := n.byItsOwner(name, args...).CombinedOutput(); err != nil {
+	if said, err := n.manualCommand(name, args...).CombinedOutput(); err != nil {
 		n.t.Fatalf("%s: %v: %s", name, err, said)
 	}
 	host, port, _ := net.SplitHostPort(n.cfg.Address)
-	cmd := n.byItsOwner("postgres", "-h", host, "-p", port, "-k", "")
+	cmd := n.manualCommand("postgres", "-h", host, "-p", port, "-k", "")
 	if err := cmd.Start(); err != nil {
 		n.t.Fatal(err)
 	}
@@ -43,8 +44,8 @@ func (n *instance) setUpByHand(name string, args ...string) (pid int) {
 	return n.until("it serves", func(in model.Instance) bool { return in.Writable || in.Streaming }).PID
 }
 
-// A primary and standbys that were set up by hand become a cluster with synchronous replication and
-// switch over. No process ends but that of the old primary, and no parameter is lost.
+// A manually configured primary and its standbys become a cluster with synchronous replication, and
+// then switch over. Only the old primary's process exits, and no parameter is lost.
 func TestARunningClusterIsAdopted(t *testing.T) {
 	t.Parallel()
 	program, secret := server(t), filepath.Join(t.TempDir(), "password")
@@ -67,9 +68,9 @@ func TestARunningClusterIsAdopted(t *testing.T) {
 	for n := range pids {
 		n.must(model.OpFollow, model.Args{Epoch: 1, From: a.cfg.Address, Sync: sync})
 	}
-	a.comesTo("2", "select count(*) from pg_stat_replication where sync_state = 'quorum'")
+	a.awaitAnswer("2", "select count(*) from pg_stat_replication where sync_state = 'quorum'")
 	a.ask("create table kv as select 'kept' k")
-	a.handsOver(b, 1)
+	a.switchOver(b, 1)
 	c.must(model.OpFollow, model.Args{Epoch: 2, From: b.cfg.Address, Sync: sync})
 	for _, n := range []*instance{a, b, c} {
 		in := n.until("it is well", func(in model.Instance) bool { return in.Healthy })

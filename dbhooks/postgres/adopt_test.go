@@ -11,13 +11,13 @@ import (
 	"ferryman/model"
 )
 
-// A server that somebody else set up is told apart from one of the cluster's, and keeps its data,
-// its slots and its process when it becomes one.
+// An unmanaged server is distinguished from a cluster member. It keeps its data, its slots and its
+// process when it is adopted.
 func TestAdoption(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	data := filepath.Join(n.cfg.Dir, "data")
-	n.start() // makes the files that a person would have made
+	n.start() // creates the files that an operator would have created
 	n.must(model.OpInitialise, model.Args{})
 	n.must(model.OpFence, model.Args{})
 	<-n.ended
@@ -41,12 +41,12 @@ func TestAdoption(t *testing.T) {
 		_ = cmd.Process.Kill()
 		<-ended
 	})
-	n.until("it answers", func(in model.Instance) bool { return in.Writable }) // it tells its version sooner
+	n.until("it answers", func(in model.Instance) bool { return in.Writable }) // the version is reported before the server is ready
 	n.ask("create table kv (k text); insert into kv values ('theirs'); select pg_create_physical_replication_slot('barman')")
 
 	in := n.until("it tells what adoption means", func(in model.Instance) bool { return in.Adoption != nil })
 	if !in.Initialised || !in.Writable || in.Healthy || len(in.Adoption.Wrong) > 0 || !strings.Contains(strings.Join(in.Adoption.Changes, "\n"), "barman") {
-		t.Errorf("a database of before: got %+v with %+v; want it writable and not healthy, nothing wrong, and its slot named", in, in.Adoption)
+		t.Errorf("an existing database: got %+v with %+v; want it writable and not healthy, nothing wrong, and its slot named", in, in.Adoption)
 	}
 	if _, err := n.try(model.OpInitialise, model.Args{}); err == nil {
 		t.Error("initialise: got nil, want it refused where there are data")
@@ -71,7 +71,7 @@ func TestAdoption(t *testing.T) {
 	}
 }
 
-// A copy takes tablespaces along, also where the directory is that of data which were set aside.
+// A clone includes tablespaces, even if preserved data uses the same directory.
 func TestTablespacesAreCopied(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
@@ -79,7 +79,7 @@ func TestTablespacesAreCopied(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	replica.must(model.OpFence, model.Args{Epoch: 1}) // it would make the tablespace in the same directory
+	replica.must(model.OpFence, model.Args{Epoch: 1}) // it would create the tablespace in the same directory
 	<-replica.ended
 	log, link := filepath.Join(t.TempDir(), "wal"), filepath.Join(replica.cfg.Dir, "data", "pg_wal")
 	primary.ask("create tablespace far location '" + dir + "'")
@@ -90,7 +90,7 @@ func TestTablespacesAreCopied(t *testing.T) {
 	replica.start()
 	replica.must(model.OpFence, model.Args{})
 	<-replica.ended
-	if err := errors.Join(os.Rename(link, log), os.Symlink(log, link)); err != nil { // the log on a disk of its own
+	if err := errors.Join(os.Rename(link, log), os.Symlink(log, link)); err != nil { // WAL on a separate disk
 		t.Fatal(err)
 	}
 	replica.start()

@@ -21,8 +21,8 @@ import (
 	"ferryman/model"
 )
 
-// TestArchivingBenchmark has one server archive the same backlog in turn with Ferryman's command
-// and with pgBackRest's own asynchronous one, each time to a new repository.
+// TestArchivingBenchmark compares Ferryman's archive command with pgBackRest's asynchronous one.
+// One server archives the same backlog with each, to a new repository every time.
 func TestArchivingBenchmark(t *testing.T) {
 	const segments, rounds, latency, goal = 24, 3, 80 * time.Millisecond, 0.9
 	s3 := s3test.Start(t, "")
@@ -48,7 +48,7 @@ func TestArchivingBenchmark(t *testing.T) {
 	use := func(command string) {
 		n.ask("alter system set archive_command = '" + strings.ReplaceAll(command, "'", "''") + "'")
 		n.ask("select pg_reload_conf()")
-		n.comesTo(command, "show archive_command")
+		n.awaitAnswer(command, "show archive_command")
 	}
 	runs := 0
 	measure := func(command string) (mibPerSecond float64) {

@@ -27,7 +27,7 @@ func newArchivingPair(t *testing.T, restores bool) archivingPair {
 	}
 	p.old.must(model.OpConfigure, model.Args{Parameters: with})
 	p.next.must(model.OpConfigure, model.Args{Parameters: with})
-	p.old.founds().ask("create table kv (k int)")
+	p.old.bootstrap().ask("create table kv (k int)")
 	return p
 }
 
@@ -40,7 +40,7 @@ func (n *instance) completeSegment() string {
 
 func (p archivingPair) catchUp() {
 	p.old.ask("insert into kv values (0)")
-	p.next.comesTo(p.old.ask("select count(*) from kv"), "select count(*) from kv")
+	p.next.awaitAnswer(p.old.ask("select count(*) from kv"), "select count(*) from kv")
 	for range 2 { // the first round in a role does nothing
 		p.next.Due()
 		succeed(p.next.t, p.next.Tend(p.next.t.Context()))
@@ -82,7 +82,7 @@ func TestFailoverArchivesTheBacklog(t *testing.T) {
 	}
 	p.failOver()
 	p.archiveByHand(duplicate)
-	in := p.next.tended("the backlog is archived", func(in model.Instance) bool {
+	in := p.next.untilWithUpkeep("the backlog is archived", func(in model.Instance) bool {
 		return p.has(unarchived) || warnsOfGap(in)
 	})
 	if warnsOfGap(in) {
@@ -97,7 +97,7 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 	lost := p.old.completeSegment() // before the standby's base backup
 	p.next.rejoins(model.OpClone, p.old, 1)
 	p.failOver()
-	in := p.next.tended("the gap is reported", warnsOfGap)
+	in := p.next.untilWithUpkeep("the gap is reported", warnsOfGap)
 	p.next.Detail(t.Context(), in.Detail)
 	if a := in.Detail.Archive; a == nil || !strings.Contains(a.Gap, lost) {
 		t.Errorf("archive: got %+v, want a gap at %s", a, lost)
@@ -108,7 +108,7 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 		p.archiveByHand(segment)
 	}
 	p.next.ExpireArchiveTimers()
-	p.next.tended("the gap is closed", func(in model.Instance) bool { return !warnsOfGap(in) })
+	p.next.untilWithUpkeep("the gap is closed", func(in model.Instance) bool { return !warnsOfGap(in) })
 }
 
 // Without restore_command a duplicate cannot be recognized, but it must not block the archiver.
@@ -121,7 +121,7 @@ func TestRejectedSegmentIsSkipped(t *testing.T) {
 	duplicate, unarchived := p.old.completeSegment(), p.old.completeSegment()
 	p.failOver()
 	p.archiveByHand(duplicate)
-	p.next.tended("archiving continues", func(in model.Instance) bool {
+	p.next.untilWithUpkeep("archiving continues", func(in model.Instance) bool {
 		p.next.ExpireArchiveTimers()
 		return p.has(unarchived) && warnsOfGap(in)
 	})
@@ -135,7 +135,7 @@ func TestRejectedSegmentIsSkipped(t *testing.T) {
 	succeed(t, os.WriteFile(p.archive+"/"+own, nil, 0o600), os.Remove(p.next.inData("../blocked")))
 	p.next.start()
 	p.next.promoteAt(4) // on a new timeline
-	p.next.comesTo(own, "select last_failed_wal from pg_stat_archiver")
+	p.next.awaitAnswer(own, "select last_failed_wal from pg_stat_archiver")
 	for range 4 {
 		p.next.Due()
 		p.next.ExpireArchiveTimers()
@@ -156,9 +156,9 @@ func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
 	succeed(t, os.WriteFile(archive+"/"+segment+".partial", nil, 0o600))
 	primary.stopImmediately()
 	replica.promoteAt(2)
-	replica.comesTo(segment+".partial", "select last_failed_wal from pg_stat_archiver")
+	replica.awaitAnswer(segment+".partial", "select last_failed_wal from pg_stat_archiver")
 	next := replica.ask("select pg_walfile_name(pg_switch_wal())")
-	replica.tended("archiving continues", func(model.Instance) bool {
+	replica.untilWithUpkeep("archiving continues", func(model.Instance) bool {
 		_, err := os.Stat(archive + "/" + next)
 		return err == nil
 	})
@@ -170,7 +170,7 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	p.next.rejoins(model.OpClone, p.old, 1)
 	p.old.ask("alter system set archive_command = 'sleep 600'")
 	p.old.ask("select pg_reload_conf()")
-	p.old.comesTo("sleep 600", "show archive_command")
+	p.old.awaitAnswer("sleep 600", "show archive_command")
 	p.old.setMembers(p.next.cfg.Address)
 	segment := p.old.completeSegment()
 	p.catchUp()
@@ -191,7 +191,7 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	p.next.must(model.OpSync, model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{p.old.cfg.Address}}})
 	inherited := p.next.inData("pg_wal/" + segment)
 	succeed(t, os.Rename(inherited, inherited+".away"))
-	p.old.tended("it exits", func(in model.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
+	p.old.untilWithUpkeep("it exits", func(in model.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
 	<-p.old.ended
 	if _, err := os.Stat(p.old.cfg.Dir + "/ferryman-unarchived/" + segment); err != nil {
 		t.Errorf("the segment that the new primary lacks was not saved: %v", err)
@@ -202,11 +202,11 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	if !p.next.acknowledged(patience) {
 		t.Error("commits are still blocked")
 	}
-	p.old.tended("it reports a possible gap and the saved segment", func(in model.Instance) bool {
+	p.old.untilWithUpkeep("it reports a possible gap and the saved segment", func(in model.Instance) bool {
 		return warnsOfGap(in) && strings.Contains(strings.Join(in.Warnings, " "), "ferryman-unarchived")
 	})
-	p.next.tended("it archives the backlog", func(model.Instance) bool { return p.has(segment) })
-	p.old.tended("the gap is closed", func(in model.Instance) bool {
+	p.next.untilWithUpkeep("it archives the backlog", func(model.Instance) bool { return p.has(segment) })
+	p.old.untilWithUpkeep("the gap is closed", func(in model.Instance) bool {
 		p.old.ExpireArchiveTimers()
 		return !warnsOfGap(in)
 	})

@@ -64,7 +64,7 @@ func TestManagedBackupReportsWrongKeyOnReplica(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
 	c.repository.SecretsDir = writeKey(t, "battery staple")
-	c.addReplica().tended("the wrong key is reported", func(in model.Instance) bool {
+	c.addReplica().untilWithUpkeep("the wrong key is reported", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Warnings, "; "), "cannot decrypt")
 	})
 }
@@ -140,13 +140,13 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	awaitNextSecond()
 	before := c.insert(1)
 	c.prepare()
-	c.primary.tended("archiving is up to date", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("archiving is up to date", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Through.After(before) && in.Archive.Error == ""
 	})
 	reconnect := c.cutOff()
 	during := c.insert(2)
 	c.switchSegment()
-	a := c.primary.tended("the failure is reported", func(in model.Instance) bool {
+	a := c.primary.untilWithUpkeep("the failure is reported", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Error != ""
 	}).Archive
 	if a.Pending != 16<<20 || a.FullIn <= 0 || a.Through.After(during) || !a.Dropped.IsZero() {
@@ -156,7 +156,7 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 		c.insert(3 + k)
 		c.switchSegment()
 	}
-	c.primary.tended("WAL is discarded", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("WAL is discarded", func(in model.Instance) bool {
 		return !in.Archive.Dropped.IsZero() && in.Archive.Pending <= 40<<20
 	})
 	reconnect()
@@ -197,7 +197,7 @@ func TestManagedBackupDiscardedWALLeavesTheDisk(t *testing.T) {
 		c.insert(k)
 		segments = append(segments, c.switchSegment())
 	}
-	c.primary.tended("the discarded WAL is removed", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("the discarded WAL is removed", func(in model.Instance) bool {
 		_, err := os.Stat(c.primary.inData("pg_wal/" + segments[0]))
 		return err != nil && in.Archive != nil && !in.Archive.Dropped.IsZero()
 	})
@@ -208,7 +208,7 @@ func TestManagedBackupDiscardedWALLeavesTheDisk(t *testing.T) {
 	}
 }
 
-// Situation: somebody promotes a copy and lets it archive into the production repository.
+// Situation: an operator promotes a copy and lets it archive into the production repository.
 func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
@@ -305,11 +305,11 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	c.insert(1)
 	c.prepare()
 	copied := c.addReplica()
-	copied.comesTo("1", allRows)
+	copied.awaitAnswer("1", allRows)
 	copied.ask("select pg_promote()")
 	copied.ask("insert into kv values (99)")
 	copied.ask("select pg_switch_wal()")
-	copied.comesTo("t", "select coalesce(last_archived_wal ~ '^00000003[0-9A-F]{16}$', false) from pg_stat_archiver")
+	copied.awaitAnswer("t", "select coalesce(last_archived_wal ~ '^00000003[0-9A-F]{16}$', false) from pg_stat_archiver")
 	copied.stopImmediately()
 
 	c.insert(2)
@@ -332,7 +332,7 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	// After a failure, the node would leave the repository alone for a minute.
 	succeed(t, os.RemoveAll(c.primary.cfg.Dir+"/pgbackrest/archive-unreachable"))
 	c.primary.tendTwice() // queues the rejected segment, which later rounds skip
-	c.primary.comesTo("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
+	c.primary.awaitAnswer("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
 	c.prepare()
 	before := c.catalog()
 	if before.Gap == "" || len(before.Ranges) != 1 {
@@ -393,7 +393,7 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), model.ErrInvalid, "belongs to another cluster, shop-2")
 	lost.insert(9)
 	lost.switchSegment()
-	lost.primary.tended("the former owner cannot archive", func(in model.Instance) bool {
+	lost.primary.untilWithUpkeep("the former owner cannot archive", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "belongs to another cluster")
 	})
 }
@@ -572,7 +572,7 @@ func TestManagedBackupWithTablespaces(t *testing.T) {
 func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 	t.Parallel()
 	c := newBackupCluster(t, nil)
-	c.primary = newInstance(t, server(t), nil).founds()
+	c.primary = newInstance(t, server(t), nil).bootstrap()
 	n := c.primary
 	n.UseStores(nativebackup.OpenStore)
 	n.answers("select current_setting('archive_mode') || current_setting('archive_timeout')", "off0")
@@ -603,7 +603,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 
 	n.ask("alter system set archive_command = 'true'")
 	n.ask("select pg_reload_conf()")
-	n.comesTo("true", "show archive_command")
+	n.awaitAnswer("true", "show archive_command")
 	failsWith(t, n.PrepareBackups(c.context(), c.job()), "its own archive_command")
 	n.ask("alter system reset archive_command")
 
@@ -611,7 +611,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 	n.must(model.OpConfigure, model.Args{})
 	n.ask("create table kv (k int)")
 	segment := c.switchSegment()
-	n.comesTo(segment, "select last_archived_wal from pg_stat_archiver")
+	n.awaitAnswer(segment, "select last_archived_wal from pg_stat_archiver")
 	if files := c.files("archive/shop/*/*/" + segment + "-*"); len(files) > 0 {
 		t.Errorf("archived after backups were turned off: %v", files)
 	}
@@ -634,7 +634,7 @@ func TestManagedBackupLateLastSegmentSplitsNoRange(t *testing.T) {
 	timeline := a.ask(currentTimeline)
 	switchTo := func(next *instance) {
 		next.tendTwice()
-		c.primary.handsOver(next, c.epoch)
+		c.primary.switchOver(next, c.epoch)
 		c.primary, c.epoch = next, c.epoch+1
 		c.prepare()
 	}

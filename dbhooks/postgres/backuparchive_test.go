@@ -68,7 +68,7 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	conflict := c.files("archive/shop/*/" + segments[0][:pgbackrest.FolderLength])[0] + "/" + segments[0] + "-" + strings.Repeat("0", 40)
 	succeed(t, os.WriteFile(conflict, nil, 0o600), lock.Close())
 	c.awaitSegment(segments[4])
-	n.tended("the rejected segment is reported", func(in model.Instance) bool {
+	n.untilWithUpkeep("the rejected segment is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "different checksum") && in.Archive.Pending == 16<<20
 	})
 	succeed(t, os.Remove(conflict))
@@ -124,7 +124,7 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	segments := c.writeSegments(0, 2)
 	second.awaitSegment(segments[1])
 	second.prepareAsSecond(c.primary)
-	c.primary.tended("only the first repository is failing", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("only the first repository is failing", func(in model.Instance) bool {
 		return in.Archive.Error != "" && in.SecondArchive.Error == "" && in.SecondArchive.Pending == 0
 	})
 	reconnect()
@@ -134,7 +134,7 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	segments = append(segments, c.writeSegments(2, 2)...)
 	c.prepare()
 	c.backUp(c.primary, false)
-	c.primary.tended("only the second repository is failing", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("only the second repository is failing", func(in model.Instance) bool {
 		return in.Archive.Error == "" && in.Archive.Pending == 0 && in.SecondArchive.Error != "" &&
 			in.SecondArchive.Pending >= 32<<20 && in.SecondArchive.FullIn > 0
 	})
@@ -147,7 +147,7 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	reconnectFirst := c.cutOff()
 	segments = append(segments, c.writeSegments(4, 1)...)
 	c.insert(5)
-	replica.comesTo("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
+	replica.awaitAnswer("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
 	c.failOver(replica)
 	reconnectFirst()
 	c.prepare()
@@ -178,7 +178,7 @@ func TestManagedBackupStandbyClusterArchives(t *testing.T) {
 			Parameters: map[string]string{model.ParameterArchive: model.ArchiveAlways}})
 		n.start()
 		n.copyRemote(false)
-		n.tended("it is streaming", func(in model.Instance) bool { return in.Streaming && in.SecondArchive != nil })
+		n.untilWithUpkeep("it is streaming", func(in model.Instance) bool { return in.Streaming && in.SecondArchive != nil })
 		nodes = append(nodes, n)
 	}
 	out, err := exec.Command("pgbackrest", "--config="+nodes[0].cfg.Dir+"/pgbackrest/second/pgbackrest.conf",
@@ -194,14 +194,14 @@ func TestManagedBackupStandbyClusterArchives(t *testing.T) {
 	c.failOver(replica)
 	before := time.Now().Truncate(time.Second)
 	for _, n := range nodes {
-		n.tended("it follows the new primary", func(in model.Instance) bool {
+		n.untilWithUpkeep("it follows the new primary", func(in model.Instance) bool {
 			n.StallRemote()
 			return in.Streaming && in.Following == replica.cfg.Address
 		})
 	}
 	segments = append(segments, c.writeSegments(3, 1)...)
 	for _, n := range nodes {
-		n.tended("it has archived everything", func(in model.Instance) bool {
+		n.untilWithUpkeep("it has archived everything", func(in model.Instance) bool {
 			a := in.SecondArchive
 			return in.Archive == nil && a != nil && a.Error == "" && a.Pending == 0 && !a.Through.Before(before) &&
 				a.Dropped.IsZero()

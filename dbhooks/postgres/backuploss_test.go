@@ -28,7 +28,7 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	c.switchSegment()
 	c.primary.tendTwice()
 	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "backups.repository.name")
-	c.primary.tended("the failure is reported", func(in model.Instance) bool {
+	c.primary.untilWithUpkeep("the failure is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "not mounted")
 	})
 
@@ -41,23 +41,23 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	c.prepare()
 }
 
-// Situation: somebody sets an archive_command that discards the WAL, and later resets it.
+// Situation: an operator sets an archive_command that discards the WAL, and later resets it.
 func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
 	c.primary.tendTwice()
 	c.primary.ask("alter system set archive_command = '/bin/true'")
 	c.primary.ask("select pg_reload_conf()")
-	c.primary.comesTo("/bin/true", "show archive_command")
-	c.primary.tended("the command is reported", func(in model.Instance) bool {
+	c.primary.awaitAnswer("/bin/true", "show archive_command")
+	c.primary.untilWithUpkeep("the command is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "its own archive_command")
 	})
 	began := time.Now().Add(-time.Second) // a file's time comes from a coarser clock
 	c.insert(1)
-	c.primary.comesTo(c.switchSegment(), "select last_archived_wal from pg_stat_archiver")
+	c.primary.awaitAnswer(c.switchSegment(), "select last_archived_wal from pg_stat_archiver")
 	c.primary.ask("alter system reset archive_command")
 	c.primary.ask("select pg_reload_conf()")
-	a := c.primary.tended("archiving works again", func(in model.Instance) bool {
+	a := c.primary.untilWithUpkeep("archiving works again", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Error == ""
 	}).Archive
 	if a.Dropped.Before(began) {
@@ -67,14 +67,14 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	use := func(command string) {
 		c.primary.ask("alter system set archive_command = '" + command + "'")
 		c.primary.ask("select pg_reload_conf()")
-		c.primary.comesTo(command, "show archive_command")
+		c.primary.awaitAnswer(command, "show archive_command")
 	}
 	own := "pgbackrest --config=" + c.primary.cfg.Dir + "/pgbackrest/pgbackrest.conf archive-push %p --stanza="
 	use(own + "shop")
 	c.prepare()
 	use(own + "another || true")
 	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "it is not in repository")
-	c.primary.tended("the range ends", func(in model.Instance) bool { return in.Archive.Dropped.After(a.Dropped) })
+	c.primary.untilWithUpkeep("the range ends", func(in model.Instance) bool { return in.Archive.Dropped.After(a.Dropped) })
 }
 
 func TestManagedBackupFallsBackToSoundBackup(t *testing.T) {

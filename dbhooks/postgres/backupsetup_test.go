@@ -74,7 +74,7 @@ func (c *backupCluster) configure(n *instance) *instance {
 
 func (c *backupCluster) bootstrap(n *instance) {
 	c.t.Helper()
-	c.primary = c.configure(n).founds()
+	c.primary = c.configure(n).bootstrap()
 	c.primary.ask("create table kv (k int primary key)")
 }
 
@@ -162,8 +162,8 @@ func (c *backupCluster) insert(k int) time.Time {
 
 const allRows = "select coalesce(string_agg(k::text, ' ' order by k), '') from kv"
 
-// awaitNextSecond lets the time leave the second in which a backup ended, which is all that
-// pgBackRest records.
+// awaitNextSecond waits for the next full second, because pgBackRest records the end of a backup
+// only to the second.
 func awaitNextSecond() { time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) }
 
 // restoreInto restores a side copy with a node that has no data.
@@ -249,7 +249,7 @@ func (c *backupCluster) restoreCluster(n *instance, target model.RestoreTarget) 
 // failOver destroys the primary once the replica has all its rows.
 func (c *backupCluster) failOver(to *instance) {
 	c.t.Helper()
-	to.comesTo(c.primary.ask(allRows), allRows)
+	to.awaitAnswer(c.primary.ask(allRows), allRows)
 	to.tendTwice()
 	c.primary.stopImmediately()
 	c.epoch++

@@ -15,8 +15,8 @@ import (
 	"ferryman/model"
 )
 
-// standbySite is a standby cluster of one node, which the embedded cluster has as its primary, with
-// a second repository.
+// standbySite is a single-node standby cluster with a second repository. The embedded cluster's
+// primary field is that node.
 type standbySite struct{ *backupCluster }
 
 func startStandbySite(t *testing.T, n *instance, source dbhooks.StandbySource) standbySite {
@@ -28,7 +28,7 @@ func startStandbySite(t *testing.T, n *instance, source dbhooks.StandbySource) s
 	n.must(model.OpConfigure, model.Args{Parameters: s.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
+	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	s.prepare()
 	return s
 }
@@ -36,14 +36,14 @@ func startStandbySite(t *testing.T, n *instance, source dbhooks.StandbySource) s
 // awaitReplay waits until the node has replayed all the WAL that the source has flushed.
 func (s standbySite) awaitReplay(source *instance) {
 	s.t.Helper()
-	s.primary.comesTo("t", "select pg_last_wal_replay_lsn() >= '"+source.ask("select pg_current_wal_flush_lsn()")+"'")
+	s.primary.awaitAnswer("t", "select pg_last_wal_replay_lsn() >= '"+source.ask("select pg_current_wal_flush_lsn()")+"'")
 }
 
 // archives ends the source's segment, and waits until the standby site has archived it.
 func (s standbySite) archives(source *backupCluster) string {
 	s.t.Helper()
 	segment := source.switchSegment()
-	s.primary.tended("it has archived "+segment, func(model.Instance) bool {
+	s.primary.untilWithUpkeep("it has archived "+segment, func(model.Instance) bool {
 		return len(s.files("archive/shop/*/*/"+segment+"-*.zst")) > 0
 	})
 	return segment
@@ -78,7 +78,7 @@ func (s standbySite) restoreByHand(options ...string) string {
 func TestManagedBackupAtStandbySite(t *testing.T) {
 	t.Parallel()
 	source := newBackupCluster(t, nil)
-	source.primary = newInstance(t, server(t), nil).founds()
+	source.primary = newInstance(t, server(t), nil).bootstrap()
 	source.primary.ask("create table kv (k int primary key)")
 	successor := newInstance(t, server(t), nil)
 	successor.rejoins(model.OpClone, source.primary, 1)
@@ -164,7 +164,7 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 func TestManagedBackupAtStandbySiteWithTablespaces(t *testing.T) {
 	t.Parallel()
 	source := newBackupCluster(t, nil)
-	source.primary = newInstance(t, server(t), nil).founds()
+	source.primary = newInstance(t, server(t), nil).bootstrap()
 	location := shortTempDir(t) // pg_basebackup allows 99 characters
 	source.primary.ask("create tablespace ts location '" + location + "'")
 	source.primary.ask("create table spaced tablespace ts as select generate_series(1, 1000) k")
@@ -205,7 +205,7 @@ func TestManagedBackupAtStandbySiteWithTablespaces(t *testing.T) {
 	}
 }
 
-// The standby site reads only the source's archive, and the source goes back in time.
+// The standby site reads only the source's archive, and the source is restored to an earlier time.
 func TestManagedBackupAtStandbySiteAfterRestoreOfSource(t *testing.T) {
 	t.Parallel()
 	source := startBackupCluster(t, nil)
@@ -224,11 +224,11 @@ func TestManagedBackupAtStandbySiteAfterRestoreOfSource(t *testing.T) {
 	source.restoreCluster(source.primary, model.RestoreTarget{Time: afterOne})
 	source.insert(4)
 	source.backUp(source.primary, true)
-	n.tended("it has diverged", func(in model.Instance) bool { n.StallRemote(); return in.Diverged })
+	n.untilWithUpkeep("it has diverged", func(in model.Instance) bool { n.StallRemote(); return in.Diverged })
 	_, err := n.CreateBackup(s.context(), s.backupJob(n, true))
 	failsWith(t, err, "cannot follow the source cluster")
 	n.copyRemote(true)
-	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
+	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	s.prepare()
 	if gap := s.catalog().Gap; gap == "" && len(s.catalog().Ranges) < 2 {
 		t.Errorf("got catalog %+v, want a new range or a request for a backup", s.catalog())

@@ -188,7 +188,7 @@ func TestManagedBackupStartsFromChosenBackup(t *testing.T) {
 	other := newInstance(t, server(t), nil)
 	job = c.job()
 	job.Repository.Cluster, job.Target, job.Dir = "other", restoreTarget{FromBackup: first}, filepath.Join(shortTempDir(t), "copy")
-	other.founds().addTablespace()
+	other.bootstrap().addTablespace()
 	other.UseStores(nativebackup.OpenStore)
 	_, err = other.RestoreBackup(c.context(), job)
 	failsAs(t, err, model.ErrInvalid, "could overwrite the files of this node's tablespaces")

@@ -74,7 +74,7 @@ func TestSwitchoverPreflight(t *testing.T) {
 	primary.plantFiles(members+application, "pg_hba.conf")
 	primary.ask("select pg_reload_conf()")
 	n.plantFiles(members, "pg_hba.conf")
-	n.tended("the missing line is reported", func(in model.Instance) bool {
+	n.untilWithUpkeep("the missing line is reported", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Differs, ""), "the primary admits (host all all all md5)")
 	})
 	check("", nil)
@@ -99,7 +99,7 @@ func TestSwitchoverPreflight(t *testing.T) {
 
 	n.ask("alter system set synchronous_standby_names = 'gone'")
 	n.ask("select pg_reload_conf()")
-	n.comesTo("gone", "show synchronous_standby_names")
+	n.awaitAnswer("gone", "show synchronous_standby_names")
 	check("commits would hang", nil)
 	check("", &model.Sync{})
 

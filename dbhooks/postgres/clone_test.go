@@ -34,7 +34,7 @@ func fileHas(t *testing.T, path, text string) {
 	}
 }
 
-// inData is a path in the data directory.
+// inData returns a path in the data directory.
 func (n *instance) inData(name string) string {
 	if data := n.cfg.Extra["pgdata"]; data != "" {
 		return filepath.Join(data, name)
@@ -49,8 +49,8 @@ func (n *instance) answers(sql, want string) {
 	}
 }
 
-// founds makes it the primary of a new database.
-func (n *instance) founds() *instance {
+// bootstrap initializes a new database and makes n its primary.
+func (n *instance) bootstrap() *instance {
 	n.t.Helper()
 	n.start()
 	n.must(model.OpInitialise, model.Args{})
@@ -58,7 +58,7 @@ func (n *instance) founds() *instance {
 	return n
 }
 
-// rejoins has it follow a primary after a clone or a rewind.
+// rejoins runs a clone or a rewind, and then makes n a replica of the primary.
 func (n *instance) rejoins(op model.Op, primary *instance, epoch uint64) model.Result {
 	n.t.Helper()
 	from := model.Args{Epoch: epoch, From: primary.cfg.Address}
@@ -76,7 +76,7 @@ func (n *instance) cameFrom(origin string) {
 	fileHas(n.t, filepath.Join(n.cfg.Dir, "ferryman-clone.log"), "base backup from "+origin)
 }
 
-// leftNoCopies looks beside the data directory, in it, and in other directories.
+// leftNoCopies checks that no partial copy remains in or beside the data directory, or in dirs.
 func (n *instance) leftNoCopies(dirs ...string) {
 	n.t.Helper()
 	for _, dir := range append(dirs, n.cfg.Dir, n.inData(""), n.inData("pg_wal")) {
@@ -88,7 +88,8 @@ func (n *instance) leftNoCopies(dirs ...string) {
 	}
 }
 
-// onDisks is an instance whose data directory cannot be renamed, with its WAL elsewhere.
+// onDisks returns an instance with a data directory that cannot be renamed and a separate WAL
+// directory.
 func onDisks(t *testing.T, extra map[string]string) *instance {
 	t.Helper()
 	program, srv := server(t), t.TempDir()
@@ -100,7 +101,7 @@ func onDisks(t *testing.T, extra map[string]string) *instance {
 	return newInstance(t, program, extra)
 }
 
-// addTablespace returns its directory. It holds the table spaced.
+// addTablespace creates a tablespace with the table "spaced", and returns its directory.
 func (n *instance) addTablespace() string {
 	n.t.Helper()
 	dir := n.t.TempDir()
@@ -109,8 +110,8 @@ func (n *instance) addTablespace() string {
 	return dir
 }
 
-// losesTo has a primary write on after another was promoted, and then end.
-func (n *instance) losesTo(next *instance, epoch uint64, statements ...string) {
+// divergeFrom promotes next, runs the statements on the old primary n, and then fences n.
+func (n *instance) divergeFrom(next *instance, epoch uint64, statements ...string) {
 	n.t.Helper()
 	next.must(model.OpPromote, model.Args{Epoch: epoch})
 	for _, sql := range statements {
@@ -120,11 +121,11 @@ func (n *instance) losesTo(next *instance, epoch uint64, statements ...string) {
 	<-n.ended
 }
 
-// Clones and rewinds leave WAL and tablespaces where they are. What is set aside inside of those is
-// neither sent to others nor taken back.
+// Clones and rewinds keep the locations of WAL and tablespaces. Data preserved in those directories
+// is neither copied to other nodes nor rewound.
 func TestDataOnSeveralDisks(t *testing.T) {
 	t.Parallel()
-	a, b := onDisks(t, map[string]string{}).founds(), onDisks(t, map[string]string{})
+	a, b := onDisks(t, map[string]string{}).bootstrap(), onDisks(t, map[string]string{})
 	space := a.addTablespace()
 	succeed(t, os.WriteFile(a.inData("pg_ident.conf"), []byte("# of a\n"), 0o600))
 	b.start()
@@ -134,24 +135,24 @@ func TestDataOnSeveralDisks(t *testing.T) {
 	_, err := a.try(model.OpClone, model.Args{Epoch: 1, From: b.cfg.Address})
 	failsWith(t, err, "writable primary")
 
-	a.losesTo(b, 2, "insert into spaced values (-1)")
+	a.divergeFrom(b, 2, "insert into spaced values (-1)")
 	aside := a.rejoins(model.OpClone, b, 2).SetAside
-	b.losesTo(a, 3, "insert into spaced values (-2)")
+	b.divergeFrom(a, 3, "insert into spaced values (-2)")
 	b.rejoins(model.OpRewind, a, 3)
-	a.losesTo(b, 4, "insert into spaced values (-3)")
+	a.divergeFrom(b, 4, "insert into spaced values (-3)")
 	a.rejoins(model.OpRewind, b, 4)
 
 	a.answers("select pg_tablespace_location(oid) from pg_tablespace where spcname = 'ts'", space)
 	fileHas(t, a.inData("pg_ident.conf"), "# of a")
 	fileHas(t, b.inData("pg_ident.conf"), "# of b")
-	for n, want := range map[*instance]int{a: 4, b: 1} { // a clone's three, and a rewind's one
+	for n, want := range map[*instance]int{a: 4, b: 1} { // three directories for a clone, and one for a rewind
 		n.answers("select count(*) from spaced", "1000")
 		n.leftNoCopies(space)
 		if got, err := os.Readlink(n.inData("pg_wal")); got != n.inData("../wal") {
 			t.Errorf("pg_wal leads to %q (%v), want it as it was", got, err)
 		}
 		if in, err := n.Status(t.Context()); err != nil || len(in.SetAside) != want {
-			t.Errorf("set aside: got %v, %v; want %d", in.SetAside, err, want)
+			t.Errorf("preserved directories: got %v, %v; want %d", in.SetAside, err, want)
 		}
 	}
 	old := newInstance(t, a.cfg.Program, map[string]string{"pgdata": aside})
@@ -160,10 +161,10 @@ func TestDataOnSeveralDisks(t *testing.T) {
 	old.answers("select min(k) from spaced", "-1")
 }
 
-// A copy that cannot be made says why, before it begins where it can, and leaves nothing behind.
-func TestCopiesThatFail(t *testing.T) {
+// A failed clone reports the cause, if possible before it starts, and leaves no files behind.
+func TestFailedCloneExplainsAndCleansUp(t *testing.T) {
 	t.Parallel()
-	primary, n := newInstance(t, server(t), nil).founds(), onDisks(t, map[string]string{})
+	primary, n := newInstance(t, server(t), nil).bootstrap(), onDisks(t, map[string]string{})
 	space := primary.addTablespace()
 	n.start()
 	refused := func(why string) {
@@ -212,10 +213,10 @@ func TestCloneFromAStandby(t *testing.T) {
 	}
 }
 
-// recycles are statements after which a server without slots has none of its WAL of before.
+// After the statements in recycles, a server without slots has removed all its earlier WAL.
 var recycles = []string{"select pg_switch_wal()", "checkpoint", "select pg_switch_wal()", "checkpoint"}
 
-// archived returns when the archive has all that was written.
+// archived waits until all WAL written so far is archived.
 func (n *instance) archived() {
 	n.t.Helper()
 	n.ask("select pg_switch_wal()")
@@ -240,13 +241,13 @@ func TestCloneFromPgBackRest(t *testing.T) {
 	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"archive_mode": "on", "archive_command": tool + "archive-push %p", "wal_keep_size": "0",
 		"unix_socket_directories": repo}})
-	space := primary.founds().addTablespace()
+	space := primary.bootstrap().addTablespace()
 	backup := exec.Command("sh", "-c", tool+"stanza-create && "+tool+"backup")
 	backup.Env = append(os.Environ(), "PGPASSWORD="+password)
 	if said, err := backup.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, said)
 	}
-	primary.ask("insert into spaced values (0)") // which the archive alone has
+	primary.ask("insert into spaced values (0)") // only the archive has this row
 	primary.archived()
 	for _, sql := range recycles {
 		primary.ask(sql)
@@ -260,7 +261,7 @@ func TestCloneFromPgBackRest(t *testing.T) {
 	n.cameFrom("database.clone_command")
 	n.answers("select count(*) from spaced where pg_is_in_recovery()", "1001")
 
-	// The document's command, which knows the data directory as it is when a server runs.
+	// Use a restore_command from the desired state. It names the final path of the data directory.
 	other := onDisks(t, map[string]string{"clone_command": mapped})
 	other.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"restore_command": tool + "--pg1-path=" + other.inData("") + " archive-get %f %p"}})
@@ -275,16 +276,16 @@ func TestCloneFromPgBackRest(t *testing.T) {
 		n.rejoins(model.OpClone, primary, 1)
 		n.cameFrom(primary.cfg.Address + " (database.clone_command failed: " + why)
 		n.leftNoCopies(space)
-		n.tended("it warns of the fallback", func(in model.Instance) bool {
+		n.untilWithUpkeep("it warns of the fallback", func(in model.Instance) bool {
 			return strings.Contains(strings.Join(in.Warnings, ""), why)
 		})
 	}
 }
 
-// A backup whose WAL is gone is given up, and the next copy is from the primary.
+// A backup whose WAL is missing is abandoned, and the next clone copies the primary.
 func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	t.Parallel()
-	primary, backup := newInstance(t, server(t), nil).founds(), t.TempDir()
+	primary, backup := newInstance(t, server(t), nil).bootstrap(), t.TempDir()
 	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
 	primary.ask("alter system set update_process_title = off")
 	label := primary.ask(`do $$ begin perform pg_backup_start('gap', true), pg_switch_wal(); end $$;
@@ -309,10 +310,11 @@ func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
-// Status tells how far a command has come. One that hung is not asked again.
+// Status reports the progress of clone_command. A command that hung is not used for the next
+// attempt.
 func TestCloneCommandHangs(t *testing.T) {
 	t.Parallel()
-	primary := newInstance(t, server(t), nil).founds()
+	primary := newInstance(t, server(t), nil).bootstrap()
 	n := newInstance(t, primary.cfg.Program,
 		map[string]string{"clone_command": `echo some >"$PGDATA/file"; sleep 600`})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -332,8 +334,9 @@ func TestCloneCommandHangs(t *testing.T) {
 	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
-// A database that somebody made in the place of a member's is neither served nor replaced.
-func TestForeignDatabase(t *testing.T) {
+// An unrelated database that was created in a member's data directory is neither served nor
+// replaced.
+func TestForeignDatabaseIsNeitherServedNorReplaced(t *testing.T) {
 	t.Parallel()
 	primary, n := pair(t, server(t), nil)
 	other := newInstance(t, n.cfg.Program, nil)
@@ -367,7 +370,7 @@ func TestLocaleEncodingAndChecksums(t *testing.T) {
 		"C.UTF-8 UTF8 on": nil,
 		"C LATIN1 off":    {"locale": "C", "encoding": "LATIN1", "data_checksums": "off"},
 	} {
-		newInstance(t, program, extra).founds().answers(`select concat_ws(' ', datcollate, pg_encoding_to_char(encoding),
+		newInstance(t, program, extra).bootstrap().answers(`select concat_ws(' ', datcollate, pg_encoding_to_char(encoding),
 			current_setting('data_checksums')) from pg_database`, want)
 	}
 	n := newInstance(t, program, map[string]string{"locale": "xx_XX.UTF-8"})

@@ -40,7 +40,7 @@ func TestInvalidConfigurationBlocksPlannedWork(t *testing.T) {
 			matches := func(all []string) bool {
 				return (len(all) == 0) == (tt.want == "") && strings.Contains(strings.Join(all, ""), tt.want)
 			}
-			n.tended(tt.line, func(in model.Instance) bool {
+			n.untilWithUpkeep(tt.line, func(in model.Instance) bool {
 				return observable(in) && matches(in.Blockers) && matches(in.Warnings)
 			})
 			got := replica.must(model.OpPreflight, model.Args{Epoch: 2}).Blockers
@@ -57,7 +57,7 @@ func TestInvalidConfigurationBlocksPlannedWork(t *testing.T) {
 
 func TestInvalidAuthFilesBlockPlannedWork(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	read := func(path string) string {
 		text, err := os.ReadFile(path)
 		succeed(t, err)
@@ -65,7 +65,7 @@ func TestInvalidAuthFilesBlockPlannedWork(t *testing.T) {
 	}
 	blocks := func(want string) {
 		t.Helper()
-		n.tended("blocker: "+want, func(in model.Instance) bool {
+		n.untilWithUpkeep("blocker: "+want, func(in model.Instance) bool {
 			got := strings.Join(in.Blockers, "")
 			return observable(in) && (got == "") == (want == "") && strings.Contains(got, want) &&
 				slices.Equal(in.Blockers, in.Warnings)
@@ -108,7 +108,7 @@ func TestFollowReportsRejectedReload(t *testing.T) {
 	file := n.includeFile()
 	n.plantFiles("work_mem = 16 MB x\n", file)
 	primary.ask("create table t ()")
-	other.comesTo("1", "select count(*) from pg_class where relname = 't'")
+	other.awaitAnswer("1", "select count(*) from pg_class where relname = 't'")
 	n.until("follow names the cause", func(model.Instance) bool {
 		_, err := n.Do(t.Context(), model.OpFollow, model.Args{Epoch: 2, From: other.cfg.Address})
 		return err != nil && strings.Contains(err.Error(), file+`" line 1`)
@@ -120,32 +120,32 @@ func TestFollowReportsRejectedReload(t *testing.T) {
 		_ = n.Tend(t.Context())
 	}
 	n.plantFiles("", file)
-	n.tended("it recovers", func(in model.Instance) bool {
+	n.untilWithUpkeep("it recovers", func(in model.Instance) bool {
 		return observable(in) && in.Following == other.cfg.Address
 	})
 }
 
 func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	admin := n.openSession("postgres")
 	admin("set default_transaction_read_only = off")
 	for _, scope := range []string{"system", "role all"} {
 		admin("alter " + scope + " set default_transaction_read_only = on")
 		admin("select pg_reload_conf()")
-		in := n.tended(scope, warnsOf("default_transaction_read_only is on"))
+		in := n.untilWithUpkeep(scope, warnsOf("default_transaction_read_only is on"))
 		if !in.Writable || in.Refuses != "" || in.ReadOnly == "" {
 			t.Errorf("%s: got %+v, want a writable primary that is read-only by default", scope, in)
 		}
 		admin("alter " + scope + " reset default_transaction_read_only")
 		admin("select pg_reload_conf()")
-		n.tended("the default is reset", noWarnings)
+		n.untilWithUpkeep("the default is reset", noWarnings)
 	}
 }
 
 func TestStoppedServerReportsInvalidConfiguration(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	file := n.includeFile()
 	n.plantFiles("work_mem = 4 megs x\n", file)
 	n.stopWith(syscall.SIGINT)

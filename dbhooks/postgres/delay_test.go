@@ -17,10 +17,10 @@ func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 	delayed := newInstance(t, server(t), nil)
 	delayed.rejoins(model.OpClone, primary, 1)
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}})
-	delayed.comesTo("1h", "show recovery_min_apply_delay")
+	delayed.awaitAnswer("1h", "show recovery_min_apply_delay")
 	primary.ask("create table t ()")
 	flushed := primary.ask("select pg_current_wal_flush_lsn()")
-	delayed.comesTo("t", "select pg_last_wal_receive_lsn() >= '"+flushed+"'")
+	delayed.awaitAnswer("t", "select pg_last_wal_receive_lsn() >= '"+flushed+"'")
 	const tables = "select count(*) from pg_class where relname = 't'"
 	staysDelayed := func(epoch uint64, source *instance) {
 		t.Helper()
@@ -34,26 +34,26 @@ func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 	delayed.stopWith(syscall.SIGINT)
 	delayed.start()
 	staysDelayed(1, primary)
-	primary.handsOver(next, 1)
+	primary.switchOver(next, 1)
 	staysDelayed(2, next)
 
 	delayed.setCluster(dbhooks.ClusterInfo{}) // as if the delay had passed
-	delayed.tended("it streams", func(in model.Instance) bool { return in.Streaming })
+	delayed.untilWithUpkeep("it streams", func(in model.Instance) bool { return in.Streaming })
 	delayed.answers(tables, "1")
 }
 
-// The manual's way to undo a mistake with a delayed replica.
+// This is the documented procedure for undoing a mistake with a delayed replica.
 func TestDelayedStandbyIsPromotedBeforeAMistake(t *testing.T) {
 	t.Parallel()
 	primary, delayed := pair(t, server(t), nil)
 	const tables = "select count(*) from pg_class where relname = 'precious'"
 	settings := model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings})
-	delayed.comesTo("1h", "show recovery_min_apply_delay")
+	delayed.awaitAnswer("1h", "show recovery_min_apply_delay")
 	primary.ask("create table precious ()")
 	before := primary.ask("select now()")
 	primary.ask("drop table precious")
-	delayed.comesTo("t", "select pg_last_wal_receive_lsn() >= '"+primary.ask("select pg_current_wal_flush_lsn()")+"'")
+	delayed.awaitAnswer("t", "select pg_last_wal_receive_lsn() >= '"+primary.ask("select pg_current_wal_flush_lsn()")+"'")
 	delayed.until("it holds WAL back", func(in model.Instance) bool { return in.Unapplied })
 
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings, Paused: true})
@@ -79,14 +79,14 @@ func TestDelayedStandbyAtTheEndOfATimeline(t *testing.T) {
 	delayed := newInstance(t, server(t), nil)
 	delayed.rejoins(model.OpClone, primary, 1)
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}})
-	delayed.comesTo("1h", "show recovery_min_apply_delay")
+	delayed.awaitAnswer("1h", "show recovery_min_apply_delay")
 	delayed.stopWith(syscall.SIGINT)
 	primary.ask("create table t ()")
-	primary.handsOver(next, 1)
+	primary.switchOver(next, 1)
 
 	delayed.start()
 	delayed.followAt(2, next)
-	delayed.comesTo("waiting", "select status from pg_stat_wal_receiver")
+	delayed.awaitAnswer("waiting", "select status from pg_stat_wal_receiver")
 	delayed.until("it is healthy", func(in model.Instance) bool {
 		return in.Healthy && in.Following == next.cfg.Address
 	})
@@ -102,7 +102,7 @@ func TestDelaySetByAlterSystemIsReported(t *testing.T) {
 	delayed.until("it warns", warnsOf("recovery_min_apply_delay"))
 	primary.ask("create table t ()")
 	flushed := primary.ask("select pg_current_wal_flush_lsn() - '0/0'")
-	delayed.comesTo("t", "select pg_last_wal_receive_lsn() - '0/0' >= "+flushed)
+	delayed.awaitAnswer("t", "select pg_last_wal_receive_lsn() - '0/0' >= "+flushed)
 	primary.stopImmediately()
 
 	answer := delayed.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true})

@@ -10,30 +10,30 @@ import (
 	"ferryman/model"
 )
 
-// shows completes what the engine says of itself, if that runs.
-func (n *instance) shows(in *model.Instance) bool {
+// addDetail adds the engine's monitoring details to in, and reports whether there are any.
+func (n *instance) addDetail(in *model.Instance) bool {
 	dbhooks.Show(n.t.Context(), n.Engine, in)
 	return in.Detail != nil
 }
 
-// TestDetail: what monitoring asks for is what the servers say of themselves.
-func TestDetail(t *testing.T) {
+// The monitoring details match the servers' own statistics.
+func TestMonitoringDetailMatchesTheServers(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	replica.tended("its clone slot is dropped", func(model.Instance) bool {
+	replica.untilWithUpkeep("its clone slot is dropped", func(model.Instance) bool {
 		return primary.ask("select count(*) from pg_replication_slots") == "1"
 	})
 	primary.ask("alter system set max_connections = 123")
 	primary.ask("select pg_create_physical_replication_slot('unused', true); create table t (n int); insert into t values (1)")
 	primary.ask("select pg_reload_conf()")
-	in := primary.until("what waits for a restart", func(in model.Instance) bool { return primary.shows(&in) && len(in.Detail.Restart) > 0 })
+	in := primary.until("what waits for a restart", func(in model.Instance) bool { return primary.addDetail(&in) && len(in.Detail.Restart) > 0 })
 	d := in.Detail
 	if want := []model.Pending{{Name: "max_connections", Old: "100", New: "123"}}; !slices.Equal(d.Restart, want) {
 		t.Errorf("parameters that wait for a restart: got %+v, want %+v", d.Restart, want)
 	}
 	at := slices.IndexFunc(d.Slots, func(s model.Slot) bool { return s.Name == "unused" })
 	if at < 0 || d.Slots[at].Active || d.Slots[at].Keeps == 0 || len(d.Slots) != 2 {
-		t.Errorf("slots: got %+v, want the replica's and one that nobody uses and that keeps something", d.Slots)
+		t.Errorf("slots: got %+v, want the replica's and an unused one that retains WAL", d.Slots)
 	}
 	if system := primary.ask("select system_identifier from pg_control_system()"); d.System != system {
 		t.Errorf("system identifier: got %s, want %s", d.System, system)
@@ -59,8 +59,8 @@ func TestDetail(t *testing.T) {
 	}
 }
 
-// TestDetailOfAnArchive: one that fails is told with the file that it fails with.
-func TestDetailOfAnArchive(t *testing.T) {
+// A failing archiver is reported with the file that it cannot archive.
+func TestMonitoringDetailShowsArchiveFailure(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
@@ -72,21 +72,21 @@ func TestDetailOfAnArchive(t *testing.T) {
 	n.must(model.OpPromote, model.Args{Epoch: 2})
 	file := n.ask("select pg_walfile_name(pg_switch_wal())")
 	in := n.until("its archive fails", func(in model.Instance) bool {
-		return n.shows(&in) && in.Detail.Archive != nil && !in.Detail.Archive.Failed.IsZero() && in.Detail.Archive.Waiting > 0
+		return n.addDetail(&in) && in.Detail.Archive != nil && !in.Detail.Archive.Failed.IsZero() && in.Detail.Archive.Waiting > 0
 	})
 	if a := in.Detail.Archive; !a.Last.IsZero() || a.File == "" || a.File > file {
 		t.Errorf("archive: got %+v, want none archived, and to fail with %s or one before", a, file)
 	}
 }
 
-// A reader that holds up the replay is named. A standby that is held up after a restart still tells
-// all that it has on its disk: its primary acknowledged that.
-func TestReplayThatIsHeldUp(t *testing.T) {
+// A query that blocks replay is identified. A standby whose replay is blocked after a restart still
+// reports all the WAL on its disk, because the primary has acknowledged those commits.
+func TestBlockedReplayIsReported(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	replica.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
 	primary.ask("create table kv (k int)")
-	replica.comesTo("kv", "select to_regclass('kv')")
+	replica.awaitAnswer("kv", "select to_regclass('kv')")
 	reader, err := client(t.Context(), replica.cfg, "postgres")
 	if err == nil {
 		_, err = reader.Exec(t.Context(), "set application_name = report; begin; select * from kv").ReadAll()
@@ -97,7 +97,7 @@ func TestReplayThatIsHeldUp(t *testing.T) {
 	defer reader.Close(t.Context())
 	primary.ask("truncate kv")
 	replica.until("it names the reader", func(in model.Instance) bool {
-		return replica.shows(&in) && strings.Contains(in.Detail.HeldBy, "'report'")
+		return replica.addDetail(&in) && strings.Contains(in.Detail.HeldBy, "'report'")
 	})
 
 	delayed := map[string]string{"recovery_min_apply_delay": "1h"}

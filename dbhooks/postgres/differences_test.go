@@ -7,8 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// What another primary would lack is said before it is one.
-func TestWhatASwitchoverCosts(t *testing.T) {
+// Whatever the candidate would lack as the primary is reported before the switchover.
+func TestSwitchoverLossesAreReportedInAdvance(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	with := model.Args{Parameters: map[string]string{"wal_level": "logical"}}
@@ -26,7 +26,7 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 	primary.ask(waits)
 	hasCode := func(n *instance, want ...string) {
 		t.Helper()
-		in := n.tended("it says what it costs", func(in model.Instance) bool { return len(in.Differs) == len(want) })
+		in := n.untilWithUpkeep("it says what it costs", func(in model.Instance) bool { return len(in.Differs) == len(want) })
 		for i, w := range want {
 			if !strings.Contains(in.Differs[i], w) {
 				t.Errorf("%s: got %q, want %q", n.cfg.Address, in.Differs[i], w)

@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-// acknowledged tells whether a write is, within a moment.
+// acknowledged reports whether a write is acknowledged within the given time.
 func (n *instance) acknowledged(within time.Duration) bool {
 	n.t.Helper()
 	c, err := client(n.t.Context(), n.cfg, "postgres")
@@ -22,8 +22,8 @@ func (n *instance) acknowledged(within time.Duration) bool {
 	return err == nil
 }
 
-// Nobody is promoted who would acknowledge a write by another rule than the cluster's, and who only
-// copies the log, such as a backup tool, confirms nothing.
+// A node is not promoted if its synchronous replication settings differ from the cluster's. A
+// client that only streams WAL, such as a backup tool, does not confirm commits.
 func TestWritesWaitForReplicasOfTheCluster(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

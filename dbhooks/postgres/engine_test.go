@@ -17,10 +17,11 @@ import (
 	"ferryman/dbhooks/postgres"
 )
 
-// password has what a shell, a connection string and a configuration each take for something else.
+// password contains characters that are special in shells, connection strings and configuration
+// files.
 const password = `p' "w\$:%@/=#`
 
-// server is the program to try with, from POSTGRES_SERVER or where Debian has it.
+// server returns the PostgreSQL binary under test, from POSTGRES_SERVER or Debian's default path.
 func server(t *testing.T) string {
 	t.Helper()
 	if os.Getenv("FERRYMAN_REAL_SERVERS") == "" && os.Getenv("POSTGRES_SERVER") == "" {
@@ -39,7 +40,7 @@ func server(t *testing.T) string {
 	return ""
 }
 
-// client connects as a person's program does.
+// client connects as an application would.
 func client(ctx context.Context, cfg dbhooks.Config, database string) (*pgconn.PgConn, error) {
 	host, port, err := net.SplitHostPort(cfg.Address)
 	if err != nil {
@@ -57,7 +58,7 @@ func put(ctx context.Context, cfg dbhooks.Config, key, value string) error {
 	return putInto(ctx, cfg, "postgres", key, value)
 }
 
-// waits returns when a replica has on its disk what was committed before.
+// waits is a statement that blocks until a replica has flushed all earlier commits.
 const waits = `do $$ declare at pg_lsn := pg_current_wal_lsn(); begin
 	while not exists (select from pg_stat_get_wal_senders() where flush_lsn >= at) loop perform pg_sleep(0.001); end loop; end $$`
 

@@ -13,7 +13,7 @@ const ProbeName = datadir.ProbeName
 
 var Slot = replslot.Name
 
-// Due has the next round of upkeep do what it does only now and then.
+// Due makes the next round of upkeep run its periodic tasks.
 func (e *Engine) Due() {
 	e.upkeep.surveyed, e.upkeep.audited = time.Time{}, time.Time{}
 	e.slots.MakeDue()

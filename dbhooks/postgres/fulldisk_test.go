@@ -22,7 +22,7 @@ func canMount(t *testing.T) bool {
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), marker+"=1")
-	const id = 1000 // not nobody, who appears to own the files of all unmapped users
+	const id = 1000 // not the user "nobody", which appears to own the files of all unmapped users
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS, AmbientCaps: []uintptr{unix.CAP_SYS_ADMIN},
 		UidMappings: []syscall.SysProcIDMap{{ContainerID: id, HostID: os.Getuid(), Size: 1}},
@@ -46,9 +46,9 @@ func TestFullDataDisk(t *testing.T) {
 	disk := filepath.Dir(primary.cfg.Dir)
 	succeed(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=160m"))
 	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
-	replica.rejoins(model.OpClone, primary.founds(), 1)
+	replica.rejoins(model.OpClone, primary.bootstrap(), 1)
 	primary.ask("create table kv as select 1")
-	replica.comesTo("1", "select count(*) from pg_class where relname = 'kv'")
+	replica.awaitAnswer("1", "select count(*) from pg_class where relname = 'kv'")
 	ask := primary.openSession("postgres")
 	ballast, err := os.Create(filepath.Join(disk, "ballast"))
 	succeed(t, err)

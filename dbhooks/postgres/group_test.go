@@ -11,9 +11,10 @@ import (
 	"ferryman/model"
 )
 
-// ofAnotherGroup is the same program, whose processes have another group than this one: then the
-// kernel does not show where they work. So it is on a host, where the agent's unit has a group of
-// its own. Where this user is in one group alone, it is the program as it is.
+// ofAnotherGroup returns a variant of the program whose processes run with a different group, so
+// that the kernel hides their working directory from the test. That is the case on a real host,
+// where the agent's unit has its own group. If the user has only one group, it returns the program
+// unchanged.
 func ofAnotherGroup(t *testing.T, program string) string {
 	t.Helper()
 	must := func(err error) {
@@ -28,7 +29,7 @@ func ofAnotherGroup(t *testing.T, program string) string {
 	if at < 0 {
 		return program
 	}
-	// PostgreSQL finds its other files by the way from its program to them.
+	// PostgreSQL locates its other files relative to its executable.
 	program, err = filepath.EvalSymlinks(program)
 	must(err)
 	home := filepath.Dir(filepath.Dir(program)) // usr/lib/postgresql/15
@@ -53,9 +54,9 @@ func ofAnotherGroup(t *testing.T, program string) string {
 	return program
 }
 
-// A fence ends a server into whose processes the agent may not look, and so does all that puts
-// other data in the place of its own.
-func TestServersOfAnotherGroup(t *testing.T) {
+// A fence stops a server even if the agent cannot inspect its processes. So does every operation
+// that replaces the data directory.
+func TestServerWithAnotherGroupIsStopped(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	own := ofAnotherGroup(t, program)
@@ -76,8 +77,8 @@ func TestServersOfAnotherGroup(t *testing.T) {
 	}
 }
 
-// A replica that somebody started by hand, as Debian's pg_ctlcluster does outside of the unit,
-// makes way for the next start.
+// A replica that was started outside the unit, for example by Debian's pg_ctlcluster, is stopped
+// before the next start.
 func TestReplicaStartedByHand(t *testing.T) {
 	t.Parallel()
 	program := server(t)

@@ -15,10 +15,10 @@ import (
 	"ferryman/model"
 )
 
-// patience bounds what should be done much sooner.
+// patience is a generous timeout for operations that should finish much sooner.
 const patience = 2 * time.Minute
 
-// instance is an engine with its process, as a unit runs it.
+// instance is an engine and its server process, which is run as a unit would run it.
 type instance struct {
 	*postgres.Engine
 	t     *testing.T
@@ -32,14 +32,14 @@ func newInstance(t *testing.T, program string, extra map[string]string) *instanc
 	return &instance{Engine: postgres.New(cfg), t: t, cfg: cfg}
 }
 
-// start runs it, and returns once it answers.
+// start starts the server and waits until it responds.
 func (n *instance) start() {
 	n.t.Helper()
 	n.launch()
 	n.until("it answers", func(in model.Instance) bool { return in.Running && in.Version != "" && in.Work == nil })
 }
 
-// launch runs it.
+// launch starts the server without waiting for it.
 func (n *instance) launch() {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
@@ -75,7 +75,7 @@ func (n *instance) until(what string, done func(model.Instance) bool) model.Inst
 	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
 	defer cancel()
 	var in model.Instance
-	pace := time.NewTicker(25 * time.Millisecond) // or the questions take a core
+	pace := time.NewTicker(25 * time.Millisecond) // unpaced polling would use a whole core
 	defer pace.Stop()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		<-pace.C
@@ -88,8 +88,8 @@ func (n *instance) until(what string, done func(model.Instance) bool) model.Inst
 	return in
 }
 
-// tended is until, with the upkeep that an agent has done.
-func (n *instance) tended(what string, done func(model.Instance) bool) model.Instance {
+// untilWithUpkeep is like until, but also runs the agent's upkeep.
+func (n *instance) untilWithUpkeep(what string, done func(model.Instance) bool) model.Instance {
 	n.t.Helper()
 	return n.until(what, func(in model.Instance) bool {
 		if done(in) {
@@ -97,7 +97,7 @@ func (n *instance) tended(what string, done func(model.Instance) bool) model.Ins
 		}
 		n.Due()
 		if err := n.Tend(n.t.Context()); err != nil {
-			n.t.Log(err) // as of a server that ends: the next round tries again
+			n.t.Log(err) // for example during a shutdown; the next round retries
 		}
 		for _, task := range in.Upkeep {
 			if _, err := n.try(model.OpUpkeep, model.Args{Upkeep: &task}); err != nil {
@@ -108,13 +108,13 @@ func (n *instance) tended(what string, done func(model.Instance) bool) model.Ins
 	})
 }
 
-// comesTo waits, under upkeep, for a query's answer.
-func (n *instance) comesTo(want, sql string) {
+// awaitAnswer runs upkeep until a query returns want.
+func (n *instance) awaitAnswer(want, sql string) {
 	n.t.Helper()
-	n.tended(sql+" says "+want, func(model.Instance) bool { return n.ask(sql) == want })
+	n.untilWithUpkeep(sql+" says "+want, func(model.Instance) bool { return n.ask(sql) == want })
 }
 
-// restartWith stops it as a unit does, and starts it with other parameters.
+// restartWith stops the server as a unit would, and starts it with other parameters.
 func (n *instance) restartWith(parameters map[string]string) {
 	n.t.Helper()
 	in := n.until("its process is known", func(in model.Instance) bool { return in.PID > 0 })
@@ -126,8 +126,8 @@ func (n *instance) restartWith(parameters map[string]string) {
 	n.start()
 }
 
-// handsOver is a switchover from the primary of that epoch, which follows afterwards.
-func (n *instance) handsOver(to *instance, epoch uint64) {
+// switchOver switches over from n, the primary of that epoch, which then becomes a replica.
+func (n *instance) switchOver(to *instance, epoch uint64) {
 	n.t.Helper()
 	final := n.must(model.OpFence, model.Args{Epoch: epoch})
 	to.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
@@ -152,7 +152,7 @@ func (n *instance) try(op model.Op, args model.Args) (model.Result, error) {
 	return n.Do(ctx, op, args)
 }
 
-// ask runs statements as a person does, and returns the first value.
+// ask runs statements as a client would, and returns the first value.
 func (n *instance) ask(sql string) string {
 	n.t.Helper()
 	c, err := client(n.t.Context(), n.cfg, "postgres")

@@ -13,8 +13,9 @@ import (
 	"ferryman/model"
 )
 
-// A replica that was away for longer than its primary keeps the log says so, and is copied anew.
-func TestAwayForTooLong(t *testing.T) {
+// A replica that was down for longer than the primary retains WAL reports that, and is cloned
+// again.
+func TestReplicaBeyondWALRetentionIsRecloned(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
@@ -45,8 +46,8 @@ func TestAwayForTooLong(t *testing.T) {
 	}
 }
 
-// A reader on a replica holds up what that replays, and no promotion.
-func TestReadersHoldUpNoPromotion(t *testing.T) {
+// A query on a replica can block replay, but not a promotion.
+func TestReadersDoNotBlockPromotion(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	primary.ask("create table kv as select generate_series(1, 1000) k")
@@ -77,8 +78,8 @@ func TestReadersHoldUpNoPromotion(t *testing.T) {
 	}
 }
 
-// A fence does not wait for a slow archive, and the next primary has everything all the same.
-func TestSlowArchive(t *testing.T) {
+// A fence does not wait for a slow archive, and the next primary still has all the WAL.
+func TestSlowArchiveDoesNotDelayAFence(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	slow := model.Args{Parameters: map[string]string{"archive_mode": "on", "archive_command": "sleep 300"}}
@@ -118,7 +119,7 @@ func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
 		"authentication_timeout": "600", "archive_mode": "on",
 		"archive_command": "until test -e released; do sleep 0.05; done", // prolongs the shutdown
 	}})
-	n.founds().must(model.OpFence, model.Args{Epoch: 1})
+	n.bootstrap().must(model.OpFence, model.Args{Epoch: 1})
 	conn, err := net.Dial("tcp", n.cfg.Address)
 	succeed(t, err)
 	defer conn.Close()
@@ -127,7 +128,7 @@ func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
 	_, answered := conn.Read(make([]byte, 1))
 	succeed(t, sent, answered)
 	n.plantFiles("", "released")
-	n.tended("it exits", func(model.Instance) bool {
+	n.untilWithUpkeep("it exits", func(model.Instance) bool {
 		select {
 		case <-n.ended:
 			return true
@@ -144,7 +145,7 @@ func TestStoppedReceiverDoesNotHoldUpAFence(t *testing.T) {
 			primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
 			primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 				"update_process_title": titles, "wal_sender_timeout": "0"}})
-			replica.rejoins(model.OpClone, primary.founds(), 1)
+			replica.rejoins(model.OpClone, primary.bootstrap(), 1)
 			receiver, err := strconv.Atoi(replica.ask("select pid from pg_stat_wal_receiver"))
 			succeed(t, err)
 			succeed(t, syscall.Kill(receiver, syscall.SIGSTOP))

@@ -35,10 +35,11 @@ import (
 // names. It checks no signatures.
 type slowBucket struct {
 	root string
-	// invented returns what a folder lists besides its files. Names of folders end in a slash.
+	// invented returns the synthetic entries that a folder lists besides its files. Folder names
+	// end in a slash.
 	invented func(folder string) []string
 
-	delay    atomic.Int64 // the least duration of a request
+	delay    atomic.Int64 // the minimum duration of a request
 	requests atomic.Int64
 	trees    sync.Map // the result of each recursive listing, so that later pages are quick
 }

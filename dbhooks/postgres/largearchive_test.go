@@ -123,9 +123,9 @@ func measurePostgreSQL(t *testing.T, m *timings, backups int) {
 	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
-	n.comesTo("1", allRows)
-	n.tended("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
+	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
+	n.awaitAnswer("1", allRows)
+	n.untilWithUpkeep("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
 	check := func() {
 		if blockers := n.promotionBlockers(); blockers != "" {
 			t.Fatal(blockers)

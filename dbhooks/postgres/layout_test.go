@@ -10,9 +10,9 @@ import (
 	"ferryman/model"
 )
 
-// The host's own configuration is elsewhere, as Debian has it. It counts, stays as it is, and says
-// where the data are.
-func TestConfigurationOfTheHost(t *testing.T) {
+// The host's configuration is outside the data directory, as on Debian. It takes effect, is not
+// modified, and locates the data.
+func TestConfigurationOutsideTheDataDirectory(t *testing.T) {
 	t.Parallel()
 	program, host := server(t), t.TempDir()
 	write := func(name, text string) string {
@@ -57,8 +57,8 @@ func TestConfigurationOfTheHost(t *testing.T) {
 	}
 }
 
-// A replica needs as much as its primary has: what goes down reaches the primary first.
-func TestParametersHaveAnOrder(t *testing.T) {
+// A replica's limits must be at least its primary's, so a decrease is applied to the primary first.
+func TestPreflightOrdersParameterChanges(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
@@ -89,8 +89,8 @@ func TestParametersHaveAnOrder(t *testing.T) {
 	}
 }
 
-// With synchronous replication nothing is acknowledged that no replica has, and the instance says
-// how many it needs.
+// With synchronous replication, no commit is acknowledged until a replica has it, and the instance
+// reports how many replicas it needs.
 func TestSynchronousReplication(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-// Names and passwords may have any character, also such as PostgreSQL keeps in another form.
+// User names and passwords may contain any character, including those that PostgreSQL normalizes.
 func TestLoginWithAnyCharacter(t *testing.T) {
 	t.Parallel()
 	program := server(t)

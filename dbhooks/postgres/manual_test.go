@@ -14,9 +14,9 @@ import (
 
 const currentTimeline = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 
-func TestRestoreAtTheGateKeepsItsTarget(t *testing.T) {
+func TestRestoreBeforeRoleAssignmentKeepsItsTarget(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	n.stopWith(syscall.SIGINT)
 	const target = "recovery_target_name = 'before'\n"
 	auto, signal := n.inData("postgresql.auto.conf"), n.inData("recovery.signal")
@@ -80,7 +80,7 @@ func TestPauseBeforeTheFirstCheckpointKeepsThePrimary(t *testing.T) {
 	old, next, _ := archiving(t)
 	old.archived()
 	old.ask("insert into t values (1)")
-	next.comesTo("1", "select count(*) from t")
+	next.awaitAnswer("1", "select count(*) from t")
 	before := next.until("it streams", func(in model.Instance) bool { return in.Streaming }).History
 	old.stopWith(syscall.SIGQUIT)
 	checkpointer, err := strconv.Atoi(next.ask("select pid from pg_stat_activity where backend_type = 'checkpointer'"))
@@ -96,7 +96,7 @@ func TestPauseBeforeTheFirstCheckpointKeepsThePrimary(t *testing.T) {
 
 func TestRemoveInterlock(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	n.stopWith(syscall.SIGINT)
 	succeed(t, n.RemoveInterlock(t.Context()))
 	if !n.startsManually(n.inData("")) {
@@ -118,5 +118,5 @@ func TestStandbyWithItsOwnRestoreCommandWarns(t *testing.T) {
 	n.setCluster(dbhooks.ClusterInfo{Paused: true})
 	n.plantFiles("", "recovery.signal") // it starts without the script, like an adopted standby
 	n.start()
-	n.tended("it asks for a restart", warnsOf("ferryman restart"))
+	n.untilWithUpkeep("it asks for a restart", warnsOf("ferryman restart"))
 }

@@ -34,7 +34,7 @@ func TestDeletingACorruptMarker(t *testing.T) {
 	primary.stopWith(syscall.SIGINT)
 	corruptAndDelete(primary)
 	primary.start()
-	primary.comesTo("t", "select pg_is_in_recovery()")
+	primary.awaitAnswer("t", "select pg_is_in_recovery()")
 	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	primary.until("the restarted primary has its role again", serves)
 
@@ -43,7 +43,7 @@ func TestDeletingACorruptMarker(t *testing.T) {
 	<-replica.ended
 	replica.start()
 	replica.followAt(1, primary)
-	replica.comesTo("t", "select to_regclass('t')")
+	replica.awaitAnswer("t", "select to_regclass('t')")
 }
 
 func TestPromotionUsesTheFilesThatItsPreflightPrepared(t *testing.T) {

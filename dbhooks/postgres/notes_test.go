@@ -17,7 +17,7 @@ func hasNote(t *testing.T, r model.Result, want string) {
 
 func TestRevertedStandbyNamesAreExplained(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	args := model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{"replica:5432"}}}
 	n.must(model.OpSync, args)
 	n.ask("alter system set synchronous_standby_names = ''")
@@ -29,7 +29,7 @@ func TestRevertedStandbyNamesAreExplained(t *testing.T) {
 
 func TestCloneDisablesInvalidSettings(t *testing.T) {
 	t.Parallel()
-	primary := newInstance(t, server(t), nil).founds()
+	primary := newInstance(t, server(t), nil).bootstrap()
 	const config = "work_mem = '9MB'\nshared_buffers = 16 MB x\nno_such_setting = 1\n"
 	succeed(t, os.WriteFile(primary.inData("postgresql.auto.conf"), []byte(config), 0o600))
 	n := newInstance(t, server(t), nil)

@@ -10,9 +10,9 @@ import (
 	"ferryman/model"
 )
 
-// What people have in their configurations is taken, although the server spells it otherwise, and
-// keeps no agent from its work.
-func TestOrdinaryParameters(t *testing.T) {
+// Common settings are accepted even if the server spells their values differently, and they do not
+// obstruct the agent.
+func TestCommonParametersAreAccepted(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, server(t), nil)
 	with := model.Args{Parameters: map[string]string{
@@ -21,7 +21,7 @@ func TestOrdinaryParameters(t *testing.T) {
 		"search_path": `"$user", app`, "app.tenant": "ä's", "random_page_cost": "1.1", "default_text_search_config": "english",
 		"shared_preload_libraries": "pg_stat_statements,auto_explain", "auto_explain.log_min_duration": "1s",
 		"statement_timeout": "1ms", "idle_session_timeout": "2s", "default_transaction_isolation": "serializable",
-		"restore_command": "sleep 0.3; false", // an archive far away
+		"restore_command": "sleep 0.3; false", // a slow remote archive
 	}}
 	a.ask("alter system set random_page_cost = 1.2")
 	for _, n := range []*instance{b, a} {
@@ -37,7 +37,7 @@ func TestOrdinaryParameters(t *testing.T) {
 	a.must(model.OpPromote, model.Args{Epoch: 1})
 	b.must(model.OpFollow, model.Args{Epoch: 1, From: a.cfg.Address})
 	a.must(model.OpCheckpoint, model.Args{})
-	a.handsOver(b, 1)
+	a.switchOver(b, 1)
 	for name, other := range map[string]string{"random_page_cost": "1.2", "app.tenant": "b", "DateStyle": "german"} {
 		if _, err := b.try(model.OpVerify, model.Args{Parameters: map[string]string{name: other}}); err == nil {
 			t.Errorf("verify %s = %s: got nil, want it to fail", name, other)
@@ -45,8 +45,9 @@ func TestOrdinaryParameters(t *testing.T) {
 	}
 }
 
-// What would keep a server from starting, or everybody from logging in, is found beforehand.
-func TestImpossibleParameters(t *testing.T) {
+// Parameters that would prevent the server from starting, or lock out all users, are rejected
+// beforehand.
+func TestUnusableParametersAreRejected(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
@@ -73,7 +74,7 @@ func TestParametersMustFitTheData(t *testing.T) {
 	n := newInstance(t, server(t), nil)
 	fits := map[string]string{"max_prepared_transactions": "2", "wal_level": "logical"}
 	n.must(model.OpConfigure, model.Args{Parameters: fits})
-	n.founds()
+	n.bootstrap()
 	for _, name := range []string{"a", "b"} { // a new slot would wait for prepared transactions
 		n.ask("select pg_create_logical_replication_slot('" + name + "', 'pgoutput')")
 	}
@@ -110,8 +111,8 @@ func TestParametersMustFitTheData(t *testing.T) {
 	}
 }
 
-// Limits go down on the primary first. A standby starts whatever its configuration says.
-func TestLimitsGoDown(t *testing.T) {
+// Limits are lowered on the primary first. A standby starts regardless of its configured limits.
+func TestLimitsAreLoweredOnThePrimaryFirst(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	fewer := model.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
@@ -136,7 +137,7 @@ func TestLimitsGoDown(t *testing.T) {
 	primary.must(model.OpVerify, fewer)
 	from := model.Args{Epoch: 1, From: primary.cfg.Address}
 	replica.must(model.OpFollow, from)
-	replica.tended("upkeep stops it", func(in model.Instance) bool { return in.Version == "" })
+	replica.untilWithUpkeep("upkeep stops it", func(in model.Instance) bool { return in.Version == "" })
 	<-replica.ended
 	replica.start()
 	replica.must(model.OpVerify, fewer)
@@ -144,10 +145,11 @@ func TestLimitsGoDown(t *testing.T) {
 	replica.answers("show max_connections", "50")
 	replica.answers("show max_locks_per_transaction", "32")
 
-	// Up in the wrong order: the standby pauses for good, and so it is ended.
+	// Raising a limit on the primary first pauses the standby's recovery permanently, so the
+	// standby is stopped.
 	primary.restartWith(nil)
 	primary.must(model.OpPromote, model.Args{Epoch: 1})
-	replica.tended("it ends", func(in model.Instance) bool { return in.Version == "" })
+	replica.untilWithUpkeep("it ends", func(in model.Instance) bool { return in.Version == "" })
 	<-replica.ended
 	replica.start()
 	replica.must(model.OpFollow, from)
@@ -160,8 +162,8 @@ func TestPromotedStandbyReportsRaisedLimits(t *testing.T) {
 	fewer := model.Args{Parameters: map[string]string{"max_worker_processes": "4"}}
 	replica.restartWith(fewer.Parameters)
 	replica.must(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
-	primary.handsOver(replica, 1)
-	replica.tended("it warns", func(in model.Instance) bool {
+	primary.switchOver(replica, 1)
+	replica.untilWithUpkeep("it warns", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Warnings, "\n"), "a higher max_worker_processes")
 	})
 	if _, err := replica.try(model.OpVerify, fewer); err == nil {

@@ -11,9 +11,9 @@ func TestPausedReplayIsResumedOnlyForCommits(t *testing.T) {
 	primary, n := pair(t, server(t), nil)
 	n.ask("select pg_wal_replay_pause()")
 	primary.ask("create table t ()")
-	n.comesTo("paused", "select pg_get_wal_replay_pause_state()")
+	n.awaitAnswer("paused", "select pg_get_wal_replay_pause_state()")
 	primary.ask("select pg_terminate_backend(pid) from pg_stat_replication where state <> 'startup'")
-	n.comesTo("0", "select count(*) from pg_stat_wal_receiver")
+	n.awaitAnswer("0", "select count(*) from pg_stat_wal_receiver")
 	from := model.Args{Epoch: 1, From: primary.cfg.Address}
 	if result, err := n.Do(t.Context(), model.OpFollow, from); len(result.Blockers) == 0 {
 		t.Fatalf("asynchronous standby: got %+v, %v; want it left paused", result, err)
@@ -38,7 +38,7 @@ func TestRemoteApplyAndStoppedReplayAreReported(t *testing.T) {
 	delay := func(value string) {
 		n.ask("alter system set recovery_min_apply_delay = '" + value + "'")
 		n.ask("select pg_reload_conf()")
-		n.comesTo(value, "show recovery_min_apply_delay")
+		n.awaitAnswer(value, "show recovery_min_apply_delay")
 	}
 	delay("1h")
 	primary.ask("create table t ()")

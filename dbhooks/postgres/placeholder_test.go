@@ -25,7 +25,7 @@ func libpqFindsPrimary(other, primary *instance) *exec.Cmd {
 func TestNodeWithoutTheClustersDataDoesNotAnswerClients(t *testing.T) {
 	t.Parallel()
 	program := server(t)
-	primary := newInstance(t, program, nil).founds()
+	primary := newInstance(t, program, nil).bootstrap()
 	primary.ask("create role app login password 'secret'")
 	for name, prepare := range map[string]func(*instance){
 		"new node": func(n *instance) {

@@ -13,9 +13,9 @@ import (
 	"ferryman/model"
 )
 
-// A server that answers is not well while a write to its disk does not end. A pipe that nobody
-// reads stands in for the disk.
-func TestAWriteThatHangs(t *testing.T) {
+// A responsive server is unhealthy while a write to its disk hangs. A pipe without a reader
+// simulates the disk.
+func TestHungDiskWriteMakesTheServerUnhealthy(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()

@@ -19,7 +19,7 @@ func TestPositionOfStandbyOnRecycledSegment(t *testing.T) {
 			primary.ask("select pg_logical_emit_message(true, 'prefix', 'text')")
 		}
 		end := primary.ask("select pg_current_wal_flush_lsn() - '0/0'")
-		replica.comesTo("t", "select pg_last_wal_replay_lsn() - '0/0' >= "+end)
+		replica.awaitAnswer("t", "select pg_last_wal_replay_lsn() - '0/0' >= "+end)
 	}
 	fillSegment(20)
 	used, err := os.ReadFile(replica.inData("pg_wal/" + primary.ask("select pg_walfile_name(pg_current_wal_lsn())")))

@@ -44,15 +44,15 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
-	n.comesTo("1", allRows)
+	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
+	n.awaitAnswer("1", allRows)
 
 	// A promoted copy archives its history file.
 	stray := filepath.Join(c.files("archive/shop/*-1")[0], "00000002.history")
 	succeed(t, os.WriteFile(stray, []byte("1\t0/1000000\ta test restore\n"), 0o600))
 	c.insert(2)
 	c.prepare()
-	n.comesTo("1 2", allRows)
+	n.awaitAnswer("1 2", allRows)
 	succeed(t, os.Remove(stray))
 
 	n.ask("select pg_wal_replay_pause()")
@@ -77,12 +77,12 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	c.insert(6)
 	c.prepare()
 	n.ask("select pg_wal_replay_resume()")
-	n.tended("the gap is reported", func(in model.Instance) bool {
+	n.untilWithUpkeep("the gap is reported", func(in model.Instance) bool {
 		n.StallRemote()
 		return !in.Healthy && strings.Contains(in.Reason, lost+" is missing")
 	})
 	c.backUp(c.primary, true)
-	n.tended("the gap is found", func(in model.Instance) bool {
+	n.untilWithUpkeep("the gap is found", func(in model.Instance) bool {
 		n.StallRemote()
 		return in.Diverged && strings.Contains(in.Reason, "the archive lacks the WAL")
 	})
@@ -90,15 +90,15 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 		t.Error("the old data were not preserved")
 	}
 	succeed(t, os.RemoveAll(filepath.Join(n.cfg.Dir, "pgbackrest", "archive-unreachable")))
-	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
-	n.comesTo("1 2 3 4 5 6", allRows)
-	n.tended("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
+	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
+	n.awaitAnswer("1 2 3 4 5 6", allRows)
+	n.untilWithUpkeep("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
 }
 
 func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	t.Parallel()
 	program := server(t)
-	source, other, n := newInstance(t, program, nil).founds(), newInstance(t, program, nil).founds(), newInstance(t, program, nil)
+	source, other, n := newInstance(t, program, nil).bootstrap(), newInstance(t, program, nil).bootstrap(), newInstance(t, program, nil)
 	source.ask("create table kv as select 1 k")
 	host, port, _ := net.SplitHostPort(source.cfg.Address)
 	n.setUpByHand("pg_basebackup", "--no-sync", "-R", "-c", "fast", "-h", host, "-p", port, "-U", "postgres")
@@ -117,7 +117,7 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	<-n.ended
 	n.start()
 	source.ask("insert into kv values (2)")
-	n.comesTo("1 2", allRows)
+	n.awaitAnswer("1 2", allRows)
 	if got := n.promotionBlockers(); !strings.Contains(got, "still accepting writes") {
 		t.Errorf("with a live source: got blockers %q", got)
 	}
@@ -128,7 +128,7 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	missing := dbhooks.NewRepository(model.Repository{Path: "/nonexistent", Name: "shop", Unencrypted: true}, "shop-2", "")
 	n.UseStores(nativebackup.OpenStore)
 	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{source.cfg.Address}, Repository: &missing}})
-	n.tended("an unusable repository is reported", func(in model.Instance) bool {
+	n.untilWithUpkeep("an unusable repository is reported", func(in model.Instance) bool {
 		return in.Healthy && strings.Contains(strings.Join(in.Warnings, "; "), "only by streaming")
 	})
 

@@ -49,7 +49,7 @@ func (n *instance) eachFile(pattern string, change func(path string) error) {
 
 func TestCloneReplacesDamagedData(t *testing.T) {
 	t.Parallel()
-	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
+	primary, n := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)
 	primary.addTablespace()
 	n.rejoins(model.OpClone, primary, 1)
 	for _, tt := range []struct {
@@ -133,7 +133,7 @@ func TestRewindCrashedServers(t *testing.T) {
 	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("create table lost (n int); select pg_switch_wal()")
 	const lost = "select count(*) from pg_class where relname = 'lost'"
-	standby.comesTo("1", lost)
+	standby.awaitAnswer("1", lost)
 	for _, n := range []*instance{standby, old} {
 		n.stopImmediately()
 		n.plantFiles("", "postmaster.pid", "recovery.signal", "promote")
@@ -146,7 +146,7 @@ func TestRewindCrashedServers(t *testing.T) {
 // A limit that the user has set is respected, so repeated clones end in a diagnosis.
 func TestCloneOutrunByThePrimary(t *testing.T) {
 	t.Parallel()
-	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
+	primary, n := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)
 	setLimit := func(limit string) {
 		primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 			"max_slot_wal_keep_size": limit, "wal_keep_size": "0"}})
@@ -163,11 +163,11 @@ func TestCloneOutrunByThePrimary(t *testing.T) {
 	setLimit("1GB")
 	n.must(model.OpClone, from)
 	own := postgres.Slot(n.cfg.Address)
-	primary.ask("select pg_drop_replication_slot('" + own + "')") // as it is at 4 GB
+	primary.ask("select pg_drop_replication_slot('" + own + "')") // as happens at 4 GB
 	primary.recycles()
 	n.start()
 	n.must(model.OpFollow, from)
-	n.tended("the clone slot is dropped", func(model.Instance) bool {
+	n.untilWithUpkeep("the clone slot is dropped", func(model.Instance) bool {
 		return primary.ask(slotNames) == own
 	})
 }
@@ -176,10 +176,10 @@ func TestCloneOutrunByThePrimary(t *testing.T) {
 func TestLostWALDiskIsReportedAsDamage(t *testing.T) {
 	t.Parallel()
 	n, next := pair(t, server(t), nil)
-	n.handsOver(next, 1)
+	n.switchOver(next, 1)
 	next.ask("checkpoint")
 	next.ask("create table t ()")
-	n.comesTo("1", "select count(*) from pg_class where relname = 't'")
+	n.awaitAnswer("1", "select count(*) from pg_class where relname = 't'")
 	n.ask("checkpoint")
 	n.stopImmediately()
 	n.eachFile("pg_wal/*.history", os.Remove)

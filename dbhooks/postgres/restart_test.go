@@ -51,7 +51,7 @@ func (n *instance) followAt(epoch uint64, source *instance) {
 }
 
 func (n *instance) program(name string, args ...string) *exec.Cmd {
-	cmd := n.byItsOwner(name)
+	cmd := n.manualCommand(name)
 	cmd.Args = append(cmd.Args[:1], args...)
 	return cmd
 }
@@ -83,7 +83,7 @@ var manySubtransactions = "begin;" + strings.Repeat("savepoint s; insert into t 
 
 func TestPrimaryRestartsAsAPrimary(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	n.ask("create table t (i int); create unlogged table u as select 1")
 	history := n.promoteAt(1).History
 	resumes := func(epoch uint64) {
@@ -97,7 +97,7 @@ func TestPrimaryRestartsAsAPrimary(t *testing.T) {
 		t.Error("a base backup of the primary does not start as a primary")
 	}
 	succeed(t, os.WriteFile(n.inData("standby.signal"), nil, 0o600)) // as earlier releases leave it
-	n.comesTo("t", "select pg_stat_file('standby.signal', true) is null")
+	n.awaitAnswer("t", "select pg_stat_file('standby.signal', true) is null")
 
 	n.stopWith(syscall.SIGINT)
 	resumes(1)
@@ -124,7 +124,7 @@ func TestPrimaryRestartsAsAPrimary(t *testing.T) {
 
 func TestFenceStopsAWaitingPrimary(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	succeed(t, syscall.Kill(n.holdOpen("select"), syscall.SIGSTOP)) // it ignores the shutdown
 	for range 2 {
 		n.must(model.OpFence, model.Args{Epoch: 1})
@@ -185,7 +185,7 @@ func archiving(t *testing.T) (primary, replica *instance, archive string) {
 	primary, replica = newInstance(t, server(t), nil), newInstance(t, server(t), nil)
 	primary.must(model.OpConfigure, args)
 	replica.must(model.OpConfigure, args)
-	primary.founds().ask("create table t (i int)")
+	primary.bootstrap().ask("create table t (i int)")
 	primary.archived()
 	replica.start() // its placeholder database must not read the archive
 	replica.rejoins(model.OpClone, primary, 1)
@@ -205,12 +205,12 @@ func TestForeignTimelineInTheArchive(t *testing.T) {
 	}
 	primary.promoteAt(1)
 	replica.followAt(1, primary)
-	primary.handsOver(replica, 1)
+	primary.switchOver(replica, 1)
 	replica.answers("select left(pg_walfile_name(pg_current_wal_lsn()), 8)", "00000004")
 	replica.ask("insert into t values (2)")
 	primary.stopWith(syscall.SIGQUIT)
 	primary.start()
-	primary.comesTo("2", "select count(*) from t")
+	primary.awaitAnswer("2", "select count(*) from t")
 }
 
 func TestSwitchoverWithAHungArchive(t *testing.T) {
@@ -267,12 +267,12 @@ func TestPointInTimeRecovery(t *testing.T) {
 	n.answers("select count(*) from t", "1")
 }
 
-func TestFailedStartIsReportedAtTheGate(t *testing.T) {
+func TestFailedStartIsReportedOnPromotion(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	parameters := map[string]string{"logging_collector": "on", "max_prepared_transactions": "1"}
 	n.must(model.OpConfigure, model.Args{Parameters: parameters})
-	n.founds().ask("begin; prepare transaction 'a'")
+	n.bootstrap().ask("begin; prepare transaction 'a'")
 	n.restartWith(map[string]string{"logging_collector": "on"})
 	_, err := n.try(model.OpPromote, model.Args{Epoch: 1})
 	failsWith(t, err, "PostgreSQL exited")
@@ -320,21 +320,21 @@ func TestDelayedReplica(t *testing.T) {
 	primary, delayed := pair(t, server(t), nil)
 	const show = "show recovery_min_apply_delay"
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: 7200e9}})
-	delayed.comesTo("2h", show)
+	delayed.awaitAnswer("2h", show)
 	delayed.setCluster(dbhooks.ClusterInfo{})
-	delayed.comesTo("0", show)
+	delayed.awaitAnswer("0", show)
 
 	delayed.ask("alter system set recovery_min_apply_delay = '1h'")
 	delayed.ask("select pg_reload_conf()")
-	delayed.comesTo("1h", show)
+	delayed.awaitAnswer("1h", show)
 	primary.ask("create table t (i int)")
 	primary.stopWith(syscall.SIGINT)
 	primary.start()
 	primary.promoteAt(3) // after a gap in the epochs: a new timeline
 	delayed.followAt(3, primary)
-	delayed.comesTo("1h", show)
+	delayed.awaitAnswer("1h", show)
 	primary.ask("insert into t values (1)")
-	primary.handsOver(delayed, 3)
+	primary.switchOver(delayed, 3)
 	delayed.answers("select count(*) from t", "1")
 }
 
@@ -348,7 +348,7 @@ func TestReceivedLSNInsideARecord(t *testing.T) {
 	primary.holdOpen("begin; select pg_logical_emit_message(true, '', repeat('x', 20000000))")
 	flushed := primary.ask("select pg_current_wal_flush_lsn()")
 	for _, n := range []*instance{next, other} {
-		n.comesTo("t", "select pg_last_wal_receive_lsn() >= '"+flushed+"'")
+		n.awaitAnswer("t", "select pg_last_wal_receive_lsn() >= '"+flushed+"'")
 	}
 	primary.stopWith(syscall.SIGQUIT)
 	var positions []uint64

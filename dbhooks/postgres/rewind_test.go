@@ -15,8 +15,7 @@ import (
 	"ferryman/model"
 )
 
-// An old primary that wrote on takes that back, without a copy of all data. What it takes back is
-// kept.
+// A diverged former primary is rewound without a full copy. The discarded changes are preserved.
 func TestRewind(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
@@ -44,15 +43,15 @@ func TestRewind(t *testing.T) {
 	next.ask("create table busy (n int)")
 	ctx, cancel := context.WithCancel(t.Context())
 	written := make(chan error, 1)
-	go func() { written <- writesAll(ctx, next) }()
-	r := old.must(model.OpRewind, from) // while the other goes on to write
+	go func() { written <- keepWriting(ctx, next) }()
+	r := old.must(model.OpRewind, from) // while the new primary keeps writing
 	cancel()
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
 	<-old.ended
 	if kept, err := filepath.Glob(filepath.Join(r.SetAside, "00000002*")); err != nil || len(kept) == 0 {
-		t.Errorf("the log of what was taken back: got %v, %v in %q; want some of timeline 2", kept, err, r.SetAside)
+		t.Errorf("the preserved diverged WAL: got %v, %v in %q; want some of timeline 2", kept, err, r.SetAside)
 	}
 	old.start()
 	old.must(model.OpFollow, from)
@@ -60,12 +59,12 @@ func TestRewind(t *testing.T) {
 		t.Errorf("what it holds: got %q, want %q", got, "both kept")
 	}
 	if again := old.must(model.OpRewind, from); again.SetAside != "" {
-		t.Errorf("rewind, repeated: got %+v, want nothing set aside", again)
+		t.Errorf("rewind, repeated: got %+v, want nothing preserved", again)
 	}
 }
 
-// writesAll writes to an instance until the context ends.
-func writesAll(ctx context.Context, n *instance) error {
+// keepWriting writes to an instance until ctx is done.
+func keepWriting(ctx context.Context, n *instance) error {
 	c, err := client(n.t.Context(), n.cfg, "postgres")
 	if err != nil {
 		return err
@@ -77,8 +76,9 @@ func writesAll(ctx context.Context, n *instance) error {
 	return err
 }
 
-// Data that were rewound to a primary which is lost before they had all of its log are given up.
-func TestRewoundToOneThatIsLost(t *testing.T) {
+// Rewound data is abandoned if the rewind's source is lost before all the required WAL has been
+// received.
+func TestRewindSourceIsLostBeforeCatchUp(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
 	third := newInstance(t, old.cfg.Program, nil)
@@ -94,7 +94,7 @@ func TestRewoundToOneThatIsLost(t *testing.T) {
 	next.ask("create table busy (n int)")
 	ctx, cancel := context.WithCancel(t.Context())
 	written := make(chan error, 1)
-	go func() { written <- writesAll(ctx, next) }()
+	go func() { written <- keepWriting(ctx, next) }()
 	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	cancel()
 	if err := <-written; err != nil {
@@ -111,7 +111,7 @@ func TestRewoundToOneThatIsLost(t *testing.T) {
 	if err == nil {
 		t.Error("follow: got nil, want it to say that only a copy helps")
 	}
-	if !errors.Is(err, dbhooks.ErrDiverged) { // else the rewind was over before the next write, and it had all
+	if !errors.Is(err, dbhooks.ErrDiverged) { // otherwise no write followed the rewind, and it had all the WAL
 		<-old.ended
 		old.start()
 	}
@@ -121,9 +121,9 @@ func TestRewoundToOneThatIsLost(t *testing.T) {
 	old.must(model.OpFollow, from)
 }
 
-// Two that are promoted from one place begin timelines of one number. PostgreSQL takes them for
-// one.
-func TestTimelinesOfOneNumber(t *testing.T) {
+// Two standbys that are promoted at the same LSN choose the same timeline number. PostgreSQL cannot
+// tell those timelines apart.
+func TestTimelinesWithTheSameNumberAreDistinguished(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	primary, a := pair(t, program, nil)
@@ -165,8 +165,8 @@ func TestTimelinesOfOneNumber(t *testing.T) {
 	}
 }
 
-// A primary that was killed comes back right after the promotion, with its configuration elsewhere
-// as Debian has it, and with files that pg_rewind would replace or fail at.
+// A killed primary returns right after the promotion. Its configuration is outside the data
+// directory, as on Debian, and it has files that pg_rewind would replace or fail on.
 func TestRewindLeavesTheHostsFiles(t *testing.T) {
 	t.Parallel()
 	etc := t.TempDir()
@@ -189,7 +189,7 @@ func TestRewindLeavesTheHostsFiles(t *testing.T) {
 	succeed(t, syscall.Kill(pid, syscall.SIGKILL))
 	<-old.ended
 	old.start()
-	next.answers("select timeline_id from pg_control_checkpoint()", "2") // and it writes on 3
+	next.answers("select timeline_id from pg_control_checkpoint()", "2") // although it writes on timeline 3
 
 	spaces, _ := filepath.Glob(old.inData("pg_tblspc/*/PG_*"))
 	odd := filepath.Join(spaces[0], "odd")
@@ -205,7 +205,8 @@ func TestRewindLeavesTheHostsFiles(t *testing.T) {
 	fileHas(t, old.inData("linked/postgresql.conf"), "")
 }
 
-// Without the WAL back to the last common checkpoint a rewind changes nothing. The archive has it.
+// A rewind changes nothing if the WAL since the last common checkpoint is missing. Here the archive
+// has that WAL.
 func TestRewindWithTheArchive(t *testing.T) {
 	t.Parallel()
 	program, archive := server(t), t.TempDir()
@@ -213,12 +214,12 @@ func TestRewindWithTheArchive(t *testing.T) {
 	with := map[string]string{"archive_mode": "on", "archive_command": "cp %p " + archive + "/%f",
 		"wal_keep_size": "0", "max_slot_wal_keep_size": "0"}
 	old.must(model.OpConfigure, model.Args{Parameters: with})
-	old.founds().ask("create table kv as select 1 k")
+	old.bootstrap().ask("create table kv as select 1 k")
 	next.rejoins(model.OpClone, old, 1)
 	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("insert into kv values (2)")
 	old.archived()
-	old.losesTo(next, 2, recycles...)
+	old.divergeFrom(next, 2, recycles...)
 	_, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	failsWith(t, err, "could not")
 	old.start()
@@ -232,11 +233,11 @@ func TestRewindWithTheArchive(t *testing.T) {
 	old.answers("select count(*) from kv", "1")
 }
 
-// What a rewind leaves that fails half-way, nobody can start. A copy takes its place.
+// The data left by a rewind that fails halfway cannot be started. A clone replaces it.
 func TestRewindFailsHalfWay(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
-	old.losesTo(next, 2, "create table lost (n int)")
+	old.divergeFrom(next, 2, "create table lost (n int)")
 	succeed(t, os.WriteFile(old.inData("pg_ident.conf"), []byte("# of old\n"), 0o600),
 		os.WriteFile(next.inData("unreadable"), []byte("x"), 0o200))
 	_, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
@@ -246,20 +247,20 @@ func TestRewindFailsHalfWay(t *testing.T) {
 	}
 	old.start()
 	if in, err := old.Status(t.Context()); err != nil || in.Initialised || len(in.SetAside) != 2 {
-		t.Errorf("got %+v, %v; want no data, and the WAL and the remains set aside", in, err)
+		t.Errorf("got %+v, %v; want no data, and the WAL and the remains preserved", in, err)
 	}
 	succeed(t, os.Remove(next.inData("unreadable")))
 	old.rejoins(model.OpClone, next, 2)
 	fileHas(t, old.inData("pg_ident.conf"), "# of old")
 }
 
-// Sessions that outlive their server write on, and the control file stays as it is.
-func TestWALGoesOnAfterTheServer(t *testing.T) {
+// Backends that outlive the postmaster keep writing WAL, without updating the control file.
+func TestPositionOnDiskIncludesWALAfterTheCheckpoint(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	n.ask("checkpoint")
 	cfg := n.cfg
-	cfg.Extra = map[string]string{"connect": t.TempDir()} // where nobody listens
+	cfg.Extra = map[string]string{"connect": t.TempDir()} // no server listens there
 	disk := postgres.New(cfg)
 	before, err := disk.Status(t.Context())
 	succeed(t, err)
@@ -270,11 +271,11 @@ func TestWALGoesOnAfterTheServer(t *testing.T) {
 	}
 }
 
-// Rewound data with which no server lasts are set aside, and a copy takes their place.
-func TestRewoundAndNeverUp(t *testing.T) {
+// If the server keeps failing on rewound data, that data is preserved and replaced by a clone.
+func TestRewoundDataThatCannotStartIsRecloned(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
-	old.losesTo(next, 2, "create table lost (n int)")
+	old.divergeFrom(next, 2, "create table lost (n int)")
 	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	<-old.ended
 	succeed(t, os.WriteFile(old.inData("backup_label"), []byte("damaged"), 0o600))
@@ -284,6 +285,6 @@ func TestRewoundAndNeverUp(t *testing.T) {
 	}
 	old.start()
 	if in, err := old.Status(t.Context()); err != nil || in.Initialised || len(in.SetAside) != 2 {
-		t.Errorf("got %+v, %v; want no data, and the WAL and the remains set aside", in, err)
+		t.Errorf("got %+v, %v; want no data, and the WAL and the remains preserved", in, err)
 	}
 }

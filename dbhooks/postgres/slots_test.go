@@ -12,7 +12,7 @@ import (
 
 const slotNames = "select string_agg(slot_name, ' ' order by slot_name) from pg_replication_slots"
 
-// recycles has a primary write some files of WAL, and give up all that no slot keeps.
+// recycles makes a primary write several WAL segments, and remove those that no slot retains.
 func (n *instance) recycles() {
 	n.t.Helper()
 	for range 3 {
@@ -21,7 +21,7 @@ func (n *instance) recycles() {
 	}
 }
 
-// The next primary has the WAL for a member that is away, and for the primary before it.
+// The new primary retains WAL for a member that is down, and for the former primary.
 func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
@@ -29,13 +29,13 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	primary.ask("select pg_create_physical_replication_slot(n, true) from unnest('{ferryman_away_1_abcdef,ferryman_left_1_abcdef,barman}'::text[]) n")
 	replica.ask("select pg_create_physical_replication_slot('theirs')")
 	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away_1_abcdef "
-	replica.comesTo(ours+"ferryman_left_1_abcdef theirs", slotNames)
-	primary.comesTo("-1", "show max_slot_wal_keep_size") // our limit is not for slots of others
+	replica.awaitAnswer(ours+"ferryman_left_1_abcdef theirs", slotNames)
+	primary.awaitAnswer("-1", "show max_slot_wal_keep_size") // Ferryman's limit does not apply to the user's slots
 	primary.ask("select pg_drop_replication_slot('ferryman_left_1_abcdef')")
-	replica.comesTo(ours+"theirs", slotNames)
+	replica.awaitAnswer(ours+"theirs", slotNames)
 	primary.recycles()
 	at := primary.ask("select end_lsn from pg_replication_slot_advance('ferryman_away_1_abcdef', pg_current_wal_flush_lsn())")
-	replica.comesTo(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away_1_abcdef'")
+	replica.awaitAnswer(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away_1_abcdef'")
 
 	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
@@ -45,12 +45,12 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	<-primary.ended
 	primary.start()
 	primary.must(model.OpFollow, model.Args{Epoch: 2, From: replica.cfg.Address})
-	primary.comesTo("barman "+postgres.Slot(replica.cfg.Address), slotNames)
+	primary.awaitAnswer("barman "+postgres.Slot(replica.cfg.Address), slotNames)
 }
 
-// A slot that is lost goes. Its standby, which nobody told anything new, asks to be told, and so
-// finds that it needs a copy.
-func TestALostSlot(t *testing.T) {
+// A lost slot is dropped. Its standby then reports no source, which prompts a follow operation that
+// detects the need for a clone.
+func TestLostSlotIsDroppedAndItsStandbyNeedsAClone(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
@@ -59,9 +59,9 @@ func TestALostSlot(t *testing.T) {
 	replica.must(model.OpUnfence, model.Args{Epoch: 1})
 	<-replica.ended
 	primary.recycles()
-	primary.comesTo("barman", slotNames)
+	primary.awaitAnswer("barman", slotNames)
 	replica.start()
-	replica.until("it asks to be told", func(in model.Instance) bool {
+	replica.until("it reports no source", func(in model.Instance) bool {
 		return in.Following == "" && strings.Contains(in.Reason, "is not connected")
 	})
 	// An older segment stays behind if it had not been archived at the checkpoint.
@@ -71,8 +71,8 @@ func TestALostSlot(t *testing.T) {
 	}
 }
 
-// A consumer sees every change over switchovers, where the release can copy its slot. Else that is
-// said before, and the consumer finds no slot that would skip changes.
+// A logical consumer sees every change across switchovers if the PostgreSQL version can copy its
+// slot. Otherwise the loss is reported beforehand, and no slot is left that would skip changes.
 func TestLogicalSlots(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, server(t), nil)
@@ -85,25 +85,25 @@ func TestLogicalSlots(t *testing.T) {
 	warns := func(in model.Instance) bool { return strings.Contains(strings.Join(in.Differs, ""), "(cdc)") }
 	if a.ask("select current_setting('server_version_num')::int < 170000") == "t" {
 		a.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
-		a.tended("it warns", warns)
-		a.handsOver(b, 1)
+		a.untilWithUpkeep("it warns", warns)
+		a.switchOver(b, 1)
 		if got := b.ask(slotNames); strings.Contains(got, "cdc") {
 			t.Errorf("slots of the next primary: got %s", got)
 		}
 		return
 	}
 	a.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)")
-	b.tended("it warns while it has no copy", warns)
+	b.untilWithUpkeep("it warns while it has no copy", warns)
 	const consume = "select string_agg(data, ' ') from pg_logical_slot_get_changes('cdc', null, null)"
 	for i, word := range []string{"there", "back", "again"} {
-		a.comesTo(postgres.Slot(b.cfg.Address), "show synchronized_standby_slots")
-		b.tended("it has a copy", func(in model.Instance) bool {
+		a.awaitAnswer(postgres.Slot(b.cfg.Address), "show synchronized_standby_slots")
+		b.untilWithUpkeep("it has a copy", func(in model.Instance) bool {
 			a.ask("select pg_log_standby_snapshot(), pg_current_xact_id()")
 			a.ask(consume)
 			return !warns(in) && b.ask("select synced and not temporary from pg_replication_slots where slot_name = 'cdc'") == "t"
 		})
 		a.ask("insert into kv values ('before " + word + "')")
-		a.handsOver(b, uint64(i+1))
+		a.switchOver(b, uint64(i+1))
 		a, b = b, a
 		a.ask("insert into kv values ('after " + word + "')")
 		if got := a.ask(consume); !strings.Contains(got, "before "+word) || !strings.Contains(got, "after "+word) {

@@ -11,7 +11,7 @@ import (
 
 func TestStartWithAReusedProcessID(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	bystander := exec.CommandContext(t.Context(), "sleep", "infinity")
 	bystander.Dir = n.inData("")
 	succeed(t, bystander.Start())

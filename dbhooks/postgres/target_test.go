@@ -48,7 +48,7 @@ func TestNewTargetRefusesAStandbysStart(t *testing.T) {
 	primary, n := pair(t, server(t), nil)
 	file := n.includeFile()
 	n.plantFiles(namedTarget, file)
-	n.tended("it warns", warnsOf("next start will be refused"))
+	n.untilWithUpkeep("it warns", warnsOf("next start will be refused"))
 	n.stopWith(syscall.SIGINT)
 	n.refusesToStart("recovery_target_name")
 	n.plantFiles("", file)
@@ -64,7 +64,7 @@ func TestNewTargetRefusesAStandbysStart(t *testing.T) {
 
 func TestLeftoverTargetStopsNoMember(t *testing.T) {
 	t.Parallel()
-	a, b := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
+	a, b := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)
 	a.plantFiles(namedTarget, a.includeFile())
 	restart := func(n *instance) {
 		t.Helper()
@@ -75,7 +75,7 @@ func TestLeftoverTargetStopsNoMember(t *testing.T) {
 	a.promoteAt(1)
 	b.start()
 	b.rejoins(model.OpClone, a, 1) // which copies the target
-	a.handsOver(b, 1)
+	a.switchOver(b, 1)
 	restart(a)
 	a.followAt(2, b)
 
@@ -93,7 +93,7 @@ func TestLeftoverTargetStopsNoMember(t *testing.T) {
 	b.promoteAt(2)
 }
 
-func TestPauseForALimitIsNotTheTarget(t *testing.T) {
+func TestParameterPauseIsNotMistakenForTheRecoveryTarget(t *testing.T) {
 	t.Parallel()
 	n, replica, _ := archiving(t)
 	replica.stopWith(syscall.SIGINT)

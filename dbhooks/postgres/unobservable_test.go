@@ -186,7 +186,7 @@ func TestAgentRegainsAccess(t *testing.T) {
 		o.admin("select pg_reload_conf()")
 	}
 	setRules("host all all all reject\n")
-	n.tended("the open session survives", warnsOf("pg_hba.conf"))
+	n.untilWithUpkeep("the open session survives", warnsOf("pg_hba.conf"))
 	n.replaceEngine()
 	n.until("a new agent is locked out", unobservable("pg_hba.conf"))
 	me, err := user.Current()
@@ -242,12 +242,12 @@ func TestPasswordRotation(t *testing.T) {
 	for _, n := range o.both() {
 		n.cfg.Password = "second"
 		n.replaceEngine()
-		n.tended("the file is ahead of the role", warnsOf("previous one"))
+		n.untilWithUpkeep("the file is ahead of the role", warnsOf("previous one"))
 	}
 	reconnect()
 	o.replicate("alter role agent password 'second'")
 	for _, n := range o.both() {
-		n.tended("the rotation is complete", noWarnings)
+		n.untilWithUpkeep("the rotation is complete", noWarnings)
 	}
 	reconnect()
 
@@ -257,13 +257,13 @@ func TestPasswordRotation(t *testing.T) {
 	for _, n := range o.both() {
 		n.Tend(t.Context()) // the first round only notes the role
 	}
-	o.primary.tended("the role is ahead of the file", warnsOf("password_file"))
+	o.primary.untilWithUpkeep("the role is ahead of the file", warnsOf("password_file"))
 	o.passwordFile.Store("third")
 	for _, n := range o.both() {
 		if err := n.Tend(t.Context()); err != nil {
 			t.Log(err)
 		}
-		n.tended("the rotation is complete", noWarnings)
+		n.untilWithUpkeep("the rotation is complete", noWarnings)
 	}
 	reconnect()
 }

@@ -14,7 +14,7 @@ func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
 	primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
 	primary.must(model.OpConfigure, logical)
 	replica.must(model.OpConfigure, logical)
-	replica.rejoins(model.OpClone, primary.founds(), 1)
+	replica.rejoins(model.OpClone, primary.bootstrap(), 1)
 	primary.setMembers(primary.cfg.Address, replica.cfg.Address)
 	reports := func(want ...string) {
 		t.Helper()
@@ -47,17 +47,17 @@ func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
 	}
 
 	replica.followAt(2, primary)
-	primary.handsOver(replica, 2)
-	if in := primary.tended("it warns of the slot", warnsOf("inactive on this standby (cdc)")); in.Unreplicated != nil {
+	primary.switchOver(replica, 2)
+	if in := primary.untilWithUpkeep("it warns of the slot", warnsOf("inactive on this standby (cdc)")); in.Unreplicated != nil {
 		t.Errorf("a standby reports %q", in.Unreplicated)
 	}
 }
 
 func TestNewAgentFindsUnloggedRowsInATablespace(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	n.ask("create tablespace fast location '" + t.TempDir() + "'")
 	n.ask("create unlogged table cache tablespace fast as select 1")
 	n.replaceEngine()
-	n.tended("it reports the table", func(in model.Instance) bool { return len(in.Unreplicated) == 1 })
+	n.untilWithUpkeep("it reports the table", func(in model.Instance) bool { return len(in.Unreplicated) == 1 })
 }

@@ -22,22 +22,22 @@ func TestOverridesAreReported(t *testing.T) {
 		o.admin("alter " + scope + " set synchronous_commit = 'OFF'")
 		n.replaceEngine()
 		n.must(model.OpSync, sync)
-		if in := n.tended(scope, warnsOf("for "+scope+",")); in.SyncReplicas != 1 {
+		if in := n.untilWithUpkeep(scope, warnsOf("for "+scope+",")); in.SyncReplicas != 1 {
 			t.Errorf("%s: got %d synchronous replicas, want 1", scope, in.SyncReplicas)
 		}
 		o.admin("alter " + scope + " reset all")
 	}
 	o.admin("alter system set work_mem = '9MB'")
-	n.tended("ALTER SYSTEM is reported", warnsOf("desired state for work_mem"))
+	n.untilWithUpkeep("ALTER SYSTEM is reported", warnsOf("desired state for work_mem"))
 	o.admin("alter system reset work_mem")
-	n.tended("nothing is overridden", noWarnings)
+	n.untilWithUpkeep("nothing is overridden", noWarnings)
 }
 
 func TestExhaustedConnectionsAreReported(t *testing.T) {
 	t.Parallel()
 	// The agent's own session takes the only slot that is not reserved.
 	o := newObserved(t, map[string]string{"max_connections": "20", "superuser_reserved_connections": "19"})
-	o.primary.tended("the limit is reported", warnsOf("new clients cannot connect"))
+	o.primary.untilWithUpkeep("the limit is reported", warnsOf("new clients cannot connect"))
 }
 
 func TestServerWideSynchronousCommitIsReported(t *testing.T) {
@@ -48,7 +48,7 @@ func TestServerWideSynchronousCommitIsReported(t *testing.T) {
 	o.admin("alter system set synchronous_commit = local")
 	o.admin("select pg_reload_conf()")
 	const remedy = "ALTER SYSTEM RESET synchronous_commit"
-	o.primary.tended("the setting is reported", warnsOf(remedy))
+	o.primary.untilWithUpkeep("the setting is reported", warnsOf(remedy))
 	if _, err := o.primary.try(model.OpSync, sync); err == nil || !strings.Contains(err.Error(), remedy) {
 		t.Errorf("sync: got %v, want %q", err, remedy)
 	}
@@ -67,7 +67,7 @@ func TestStalledStreamIsReportedAndRestarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.admin("create table t ()")
-	o.replica.tended("the stall is found", func(in model.Instance) bool {
+	o.replica.untilWithUpkeep("the stall is found", func(in model.Instance) bool {
 		return !in.Healthy && !in.Streaming && strings.Contains(in.LastError, "is active for PID")
 	})
 	if err := syscall.Kill(sender, syscall.SIGCONT); err != nil {
@@ -105,10 +105,10 @@ func TestCorruptControlFileIsReportedAsDamage(t *testing.T) {
 
 func TestUnwritableTablespaceIsReported(t *testing.T) {
 	t.Parallel()
-	n := newInstance(t, server(t), nil).founds()
+	n := newInstance(t, server(t), nil).bootstrap()
 	dir := n.addTablespace()
 	succeed(t, os.Chmod(dir, 0o500)) // as the agent's unit sees it
-	n.tended("it warns", warnsOf(dir+"; add that directory to database.tablespace_dirs"))
+	n.untilWithUpkeep("it warns", warnsOf(dir+"; add that directory to database.tablespace_dirs"))
 	succeed(t, os.Chmod(dir, 0o700))
-	n.tended("the warning ends", noWarnings)
+	n.untilWithUpkeep("the warning ends", noWarnings)
 }

@@ -11,8 +11,8 @@ import (
 	"ferryman/model"
 )
 
-// What the configuration says of the database reaches its engine.
-func TestTheEngineIsToldHowItRunsAndLogsIn(t *testing.T) {
+// The database's configuration is passed on to its engine.
+func TestEngineReceivesConfigAndCredentials(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	write := func(name, text string, mode os.FileMode) string {

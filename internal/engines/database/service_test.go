@@ -11,7 +11,7 @@ func TestUnitProblem(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		command, restart string
-		want             string // "" for a unit that is as setup makes it
+		want             string // "" for a correctly configured unit
 	}{
 		{"/usr/bin/ferryman database", "no", ""},
 		{"/usr/local/bin/ferryman database --config /etc/other.yaml", "no", ""},
@@ -31,8 +31,8 @@ func TestUnitProblem(t *testing.T) {
 	}
 }
 
-// Of several services each unit has to start its own. One that is no primary ever may be started
-// again by whom it likes.
+// With several services, each unit must name its own. A service that can never be the primary may
+// be restarted by systemd.
 func TestUnitProblemWithSeveralServices(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

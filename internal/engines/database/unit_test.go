@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-// observed is an engine that only looks.
+// observed is an engine that only reports a fixed status.
 type observed struct {
 	dbhooks.Engine
 	in model.Instance
@@ -18,8 +18,8 @@ type observed struct {
 
 func (o observed) Status(context.Context) (model.Instance, error) { return o.in, nil }
 
-// A database that is not ready for its stop in time is waited for while it answers and works at
-// something. Whatever else keeps it, it is stopped.
+// If the checkpoint before a stop times out, the stop waits only while the database is responsive
+// and busy. In every other case the database is stopped.
 func TestPendingWork(t *testing.T) {
 	t.Parallel()
 	late := fmt.Errorf("checkpoint: %w", context.DeadlineExceeded)

@@ -277,7 +277,7 @@ func TestOutdatedServerIsNotBackedUp(t *testing.T) {
 	}
 }
 
-func TestExecEngineOptsIn(t *testing.T) {
+func TestExecEngineBackupsAreOptIn(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	open := func(traits string) dbhooks.BackupEngine {
 		program := filepath.Join(t.TempDir(), "engine")

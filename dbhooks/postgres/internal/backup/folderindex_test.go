@@ -11,7 +11,7 @@ import (
 	"ferryman/model"
 )
 
-func TestNewProcessListsOnlyWhatTheOwnerHasNot(t *testing.T) {
+func TestNewProcessListsOnlyUnindexedFolders(t *testing.T) {
 	t.Parallel()
 	const folders = 10 * recheckedFolders
 	r := dbhooks.Repository{Repository: model.Repository{Path: t.TempDir(), Name: "shop"}}

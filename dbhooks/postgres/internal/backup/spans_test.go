@@ -102,7 +102,7 @@ func TestLatestRestoreIsRefusedAtGap(t *testing.T) {
 	}
 }
 
-func TestTimeInTheSecondOfTheFirstBackupsEnd(t *testing.T) {
+func TestRestoreTargetInTheSecondWhenTheBackupEnded(t *testing.T) {
 	ended := time.Date(2027, 1, 4, 1, 0, 0, 0, time.UTC)
 	a := testArchive(map[uint32][][2]uint64{1: {{2, 4}}}, nil, [2]uint64{1, 2})
 	a.backups[0].ended = ended

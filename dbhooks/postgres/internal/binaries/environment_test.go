@@ -12,7 +12,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/option"
 )
 
-func TestEnvironment(t *testing.T) {
+func TestProgramEnvironment(t *testing.T) {
 	for _, name := range []string{"HOME", "PATH", "WALG_A", "PGPASSWORD", "FERRYMAN_A", "LC_ALL"} {
 		t.Setenv(name, "/unit")
 	}

@@ -11,8 +11,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/testfiles"
 )
 
-// Of the major versions that a host has, that of the data runs, wherever those are.
-func TestProgramsFitTheData(t *testing.T) {
+// Of the installed major versions, the one that matches the data is used, wherever the data is.
+func TestProgramsMatchTheDataVersion(t *testing.T) {
 	host := t.TempDir()
 	testfiles.Write(t, host, map[string]string{
 		"usr/bin/psql": "", "usr/pgsql-15/bin/postgres": "", "usr/pgsql-15/bin/pg_rewind": "",

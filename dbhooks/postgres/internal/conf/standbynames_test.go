@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestConfirms(t *testing.T) {
+func TestConfirmsParsesStandbyNames(t *testing.T) {
 	t.Parallel()
 	for names, want := range map[string]struct {
 		replicas int

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-func TestValueMeans(t *testing.T) {
+func TestValueMeansComparesSettingWithText(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		value Value

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestTroubleOfADisk(t *testing.T) {
+func TestProbeReportsDiskTrouble(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	long := now.Add(-time.Minute)

@@ -11,9 +11,9 @@ import (
 	"ferryman/dbhooks/postgres/internal/testfiles"
 )
 
-// Wherever a move is cut short, neither half can be started, and the next start sets all of the
-// database aside in one piece.
-func TestMoveCutShort(t *testing.T) {
+// Wherever a move is interrupted, neither half can be started, and the next start finishes moving
+// the whole database to the preserved directory.
+func TestInterruptedMoveIsCompleted(t *testing.T) {
 	for volume, at := range []string{"pg_xact", "00000002.history", "PG_15_1"} {
 		host := t.TempDir()
 		data := filepath.Join(host, "data")
@@ -44,7 +44,7 @@ func TestMoveCutShort(t *testing.T) {
 		for _, name := range []string{"PG_VERSION", "global/pg_control", "base/1", "pg_xact/0",
 			"pg_wal/00000002.history", "pg_tblspc/7/PG_15_1/table"} {
 			if !fsutil.Exists(filepath.Join(aside.Data(), name)) || fsutil.Exists(filepath.Join(data, name)) {
-				t.Errorf("at %s: %s is not set aside", at, name)
+				t.Errorf("at %s: %s was not preserved", at, name)
 			}
 		}
 		if !fsutil.Exists(data+"/server.key") || !fsutil.Exists(host+"/wal/dump.sql") || !fsutil.Exists(host+"/ts/PG_14_1/table") {

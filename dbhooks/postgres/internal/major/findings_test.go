@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestJudge(t *testing.T) {
+func TestJudgeFindsUpgradeBlockersAndRisks(t *testing.T) {
 	for _, test := range []struct{ name, survey, blocker, risk string }{
 		{"members", `{"senders": ["n2:5432"]}`, "", ""},
 		{"another standby", `{"senders": ["n2:5432", "barman"]}`, "", "standby barman"},

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestForecast(t *testing.T) {
+func TestForecastOfSlotExhaustion(t *testing.T) {
 	t.Parallel()
 	before := slowDetails{at: time.Now(), Slots: []model.Slot{{Name: "a", Left: 1100}, {Name: "b", Left: 7}}}
 	now := slowDetails{at: before.at.Add(6 * time.Second), Slots: []model.Slot{{Name: "a", Left: 1000}, {Name: "b", Left: 7}}}

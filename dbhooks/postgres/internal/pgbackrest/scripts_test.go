@@ -22,7 +22,7 @@ const segmentSize, gibibyte = 100 << 20, 1 << 30
 const (
 	works = `case "$*" in *repo-get*) echo '"cluster": ""';; *:async*) exit 1;; *) echo "$*" >>"$0.pushed";; esac`
 	fails = "echo unreachable >&2; exit 49"
-	// rejects has other contents under every name.
+	// rejects simulates a repository that already has different content under every name.
 	rejects = `case "$*" in *repo-get*) echo '"cluster": ""';; *) echo with a different checksum >&2; exit 45;; esac`
 )
 
@@ -199,7 +199,7 @@ func TestPushScriptAcceptsAnotherNodesEndOfTimeline(t *testing.T) {
 	}
 }
 
-func TestPushScriptForgetsMarks(t *testing.T) {
+func TestPushScriptForgetsMarksOfAnotherServerOrRepository(t *testing.T) {
 	for name, change := range map[string]func(*fakeServer){
 		"another server":     func(s *fakeServer) { s.write("postmaster.pid", fmt.Sprintln(os.Getpid(), "\n\n2")) },
 		"another repository": func(s *fakeServer) { s.first.Repository.Path = "/elsewhere" },

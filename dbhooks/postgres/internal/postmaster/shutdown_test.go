@@ -19,7 +19,7 @@ func TestOnlySendersThatHoldUpAShutdownAreStragglers(t *testing.T) {
 		{map[int]wal.LSN{current: 90, moving: 10, stuck: 20, logical: 0}, false, map[int]int64{moving: 0, stuck: 0, logical: 0}},
 		{map[int]wal.LSN{current: 90, moving: 50, stuck: 20, logical: 0}, false, map[int]int64{moving: 1, stuck: 0, logical: 0}},
 		{map[int]wal.LSN{current: 90, moving: 90}, false, nil},
-		// However long the checkpoint took, they get their time to send it.
+		// The senders get their full time to send the checkpoint, however long it took.
 		{map[int]wal.LSN{current: 90, moving: 90}, true, map[int]int64{current: 3, moving: 3}},
 	} {
 		senders := map[int]senderProgress{}

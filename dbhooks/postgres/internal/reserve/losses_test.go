@@ -72,7 +72,7 @@ func TestEvidenceSurvivesEncoding(t *testing.T) {
 	}
 }
 
-func TestBounded(t *testing.T) {
+func TestBoundedTruncatesTheListOfLosses(t *testing.T) {
 	got := bounded(slices.Repeat([]string{"x"}, 30))
 	if len(got) != maxLosses || got[maxLosses-1] != "19 more kinds of changes" {
 		t.Errorf("got %q", got)
@@ -125,7 +125,7 @@ func TestParseApplyErrors(t *testing.T) {
 	}
 }
 
-func TestObstacle(t *testing.T) {
+func TestObstacleToCreatingAReserve(t *testing.T) {
 	for want, change := range map[string]func(*forecast){
 		"":                           func(*forecast) {},
 		"sets wal_level to replica":  func(f *forecast) { f.pinned = true },

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-func TestAddresses(t *testing.T) {
+func TestListenAddressesIncludeTheNode(t *testing.T) {
 	t.Parallel()
 	for own, want := range map[string]string{
 		"": "n1", "n1": "n1", "*": "*", "localhost": "localhost,n1", "localhost, n1": "localhost, n1", "10.0.0.9 , localhost": "10.0.0.9,localhost,n1",

@@ -34,7 +34,7 @@ func TestPinnedNames(t *testing.T) {
 	}
 }
 
-func TestSlowLookupIsNotALock(t *testing.T) {
+func TestDNSTimeoutIsNotReportedAsALockWait(t *testing.T) {
 	err := fmt.Errorf("connect: %w", &net.DNSError{Name: "n1", IsTimeout: true, UnwrapErr: context.DeadlineExceeded})
 	if got := DescribeFailure(err); !strings.HasPrefix(got, "DNS cannot resolve n1") || timedOut(err) {
 		t.Errorf("got %q, timed out: %t", got, timedOut(err))

@@ -6,7 +6,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-func TestWaitsAtFork(t *testing.T) {
+func TestStandbyWaitsAtTimelineFork(t *testing.T) {
 	t.Parallel()
 	source := wal.Lineage{Position: wal.Position{Timeline: 2, LSN: 200}, Ancestors: []wal.Branch{{Timeline: 1, End: 100}}}
 	for name, tt := range map[string]struct {

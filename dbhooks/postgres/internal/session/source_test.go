@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-func TestAStandbyKeepsANameThatCommitsWaitFor(t *testing.T) {
+func TestStandbyNameMustMatchSynchronousStandbyNames(t *testing.T) {
 	for names, want := range map[string]bool{"": true, "*": true, `ANY 1 (b, "n2:5432")`: true, "ANY 1 (b, c)": false} {
 		s := Source{Client: &Client{}, sync: names}
 		if err := s.CheckStandbyName("n2:5432"); (err == nil) != want {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestContains(t *testing.T) {
+func TestLineageContains(t *testing.T) {
 	t.Parallel()
 	p := Lineage{Position{"7", 3, 500, TimelineNames{2: "aa", 3: "bb"}}, []Branch{{1, 100}, {2, 300}}}
 	tests := []struct {
@@ -36,7 +36,7 @@ func TestContains(t *testing.T) {
 	}
 }
 
-func TestSegment(t *testing.T) {
+func TestLineageSegmentName(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 24
 	p := Lineage{Position{"7", 4, 9 * size, nil}, []Branch{{1, 2 * size}, {2, 5*size + 10}, {3, 5*size + 20}}}
