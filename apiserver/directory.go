@@ -180,8 +180,8 @@ func (d *directory) scan() (unconfirmed bool) {
 	return unconfirmed
 }
 
-// observe adds a scan to the history of a cluster's file. Of two files only a signed one is served,
-// whose end cannot be missing.
+// observe adds a scan to the history of a cluster's file. If there are two files, only the signed
+// one is served, and that cannot be truncated unnoticed.
 func (d *directory) observe(cluster string, files []file) *settle.File {
 	if d.history[cluster] == nil {
 		d.history[cluster] = &settle.File{}

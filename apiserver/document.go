@@ -67,7 +67,7 @@ func (c *cluster) watch(ctx context.Context, path string) {
 	}
 }
 
-// hold records why a change of the file is not being served yet, or with "" that there is none.
+// hold records why a change of the file is not being served yet. An empty why clears the record.
 func (c *cluster) hold(why string) {
 	d := &c.document
 	d.mu.Lock()

@@ -108,7 +108,7 @@ func (g *registry) remove(c *cluster) {
 	g.announce(&g.layout)
 }
 
-// announce gives something that has changed a new revision, and wakes the streams.
+// announce assigns a new revision to a changed item, and wakes the streams.
 func (g *registry) announce(revision *atomic.Uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -118,7 +118,7 @@ func (g *registry) announce(revision *atomic.Uint64) {
 	g.changed = make(chan struct{})
 }
 
-// setProblem records a problem of the server, or with an empty text its end.
+// setProblem records a problem of the server. An empty text clears it.
 func (g *registry) setProblem(code, text string) {
 	g.mu.Lock()
 	old := g.problems[code]

@@ -37,7 +37,7 @@ type Config struct {
 	Log *slog.Logger
 
 	// Name is the name of Document's cluster in the read API. The default is the cluster that the
-	// document names when the server is created, or "default".
+	// desired state names when the server is created, or "default".
 	Name string
 	// Fleet serves many clusters. It excludes Document, TokenFile, Provisioner, State and Name.
 	Fleet Fleet

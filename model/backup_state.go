@@ -214,7 +214,7 @@ type Verification struct {
 	Took Duration  `json:"took"`
 }
 
-// RestorePhase is how far a restore has come.
+// RestorePhase is the current phase of a restore.
 type RestorePhase string
 
 // The phases of a restore, in order. It can be cancelled before RestoreActivating.

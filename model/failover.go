@@ -143,7 +143,7 @@ func (s State) FailoverSuspension(now time.Time) string {
 
 // Holders returns the members that an acknowledged write may depend on: all that have services,
 // except the primary, those that are committed to be outside the synchronous set, and those whose
-// data a major upgrade has not brought to the cluster's version.
+// data a major upgrade has not converted to the cluster's version.
 func (s State) Holders() (ids []NodeID) {
 	for id, m := range s.Members {
 		excluded := s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, id) ||

@@ -94,7 +94,7 @@ const (
 	MajorUndone   MajorPhase = "undone"
 )
 
-// MajorStage is how far one node has come in a major upgrade.
+// MajorStage is one node's progress in a major upgrade.
 type MajorStage string
 
 // The stages. A node that needs nothing more has none.
@@ -131,7 +131,7 @@ type MajorUpgrade struct {
 	// Reserve is the replica that stays on the old version, if any.
 	Reserve NodeID                `json:"reserve,omitempty"`
 	Nodes   map[NodeID]MajorStage `json:"nodes,omitempty"`
-	// Fenced is when Source was told to stop, and Checkpoint its final position once it has.
+	// Fenced is when Source was asked to stop, and Checkpoint is its final position after the stop.
 	Fenced     time.Time `json:"fenced,omitzero"`
 	Checkpoint Place     `json:"checkpoint,omitzero"`
 	// History is that of the converted data.
@@ -155,8 +155,9 @@ type MajorUpgrade struct {
 type MajorUndo struct {
 	By string    `json:"by"`
 	At time.Time `json:"at"`
-	// AcceptLoss lets the undo proceed despite Losses. If the reserve is Behind, it also takes
-	// AcceptBehind, which only a request after one that has found this gets.
+	// AcceptLoss lets the undo proceed despite Losses. If the reserve is Behind, AcceptBehind is
+	// required too. That is set only for a repeated request, after an earlier one has found the
+	// reserve behind.
 	AcceptLoss   bool `json:"acceptLoss,omitempty"`
 	AcceptBehind bool `json:"acceptBehind,omitempty"`
 	// Alone reports that the primary is known to accept no writes but cannot be asked for its last
@@ -216,7 +217,7 @@ type ReserveStatus struct {
 	Lag Bytes `json:"lag,omitempty"`
 	// Losses are what an undo would lose.
 	Losses []string `json:"losses,omitempty"`
-	// Problem is why it cannot follow or compare itself now, if that may pass.
+	// Problem is a possibly temporary reason why the reserve cannot replicate or compare itself.
 	Problem string `json:"problem,omitempty"`
 }
 
@@ -225,7 +226,7 @@ func (m *MajorUpgrade) In(phases ...MajorPhase) bool {
 	return m != nil && slices.Contains(phases, m.Phase)
 }
 
-// Open reports whether the upgrade has not ended. One that keeps a reserve has not.
+// Open reports whether the upgrade is unfinished. It stays open for as long as it keeps a reserve.
 func (m *MajorUpgrade) Open() bool { return m != nil && !m.In(MajorComplete, MajorFailed, MajorUndone) }
 
 // Undecided reports whether the upgrade is open and has not been committed.
@@ -239,8 +240,8 @@ func (m *MajorUpgrade) IsReserve(id NodeID) bool {
 	return m.Open() && !m.Undecided() && id != "" && m.Reserve == id
 }
 
-// Holds reports whether a node's database must be left to the upgrade's own operations. None is
-// before the primary is fenced.
+// Holds reports whether only the upgrade's own operations may touch a node's database. That is
+// never so before the primary is fenced.
 func (m *MajorUpgrade) Holds(id NodeID) bool {
 	if m == nil {
 		return false

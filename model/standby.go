@@ -89,7 +89,7 @@ func (s State) ExplainReplacement() string {
 		"cluster or, with promote.acceptDataLoss and without the backups block, to accept writes again"
 }
 
-// PendingPromotion returns the promotion that a standby cluster is to carry out, or nil.
+// PendingPromotion returns the promotion that a standby cluster has yet to perform, or nil.
 func (s State) PendingPromotion() *StandbyPromotion {
 	if s.Standby == nil || s.Standby.Forced.Cancelled != "" {
 		return nil

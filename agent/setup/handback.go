@@ -212,8 +212,8 @@ func (b *HandBack) StartAtBoot() error {
 	return nil
 }
 
-// Run carries out the plan. No agent of the cluster may act any more. After an interruption, and
-// after a reboot at any point, the database starts in its role and Run can be repeated.
+// Run executes the plan. All agents of the cluster must have stopped acting. After an interruption,
+// and after a reboot at any point, the database starts in its role and Run can be repeated.
 func (b *HandBack) Run() error {
 	h := b.Host
 	if b.state != stateWritten {

@@ -67,13 +67,13 @@ func (m *Relocation) Resume() (bool, error) {
 	return true, nil
 }
 
-// StopsDatabase reports whether Run will stop a node that is at work.
+// StopsDatabase reports whether Run will stop a node that is in service.
 func (m *Relocation) StopsDatabase() bool {
 	return !m.record.Moved && m.Host.active(m.Host.Instance.AgentUnit())
 }
 
-// Plan finds out what Run would do, and reports whether there is anything. desired is the text of
-// the desired state, whose paths must remain valid. Plan changes nothing.
+// Plan determines what Run would do, and reports whether any change is needed. desired is the text
+// of the desired state, whose paths must remain valid. Plan changes nothing.
 func (m *Relocation) Plan(desired string) (needed bool, err error) {
 	h := m.Host
 	cfg, err := m.Load()
@@ -151,7 +151,7 @@ func (m *Relocation) settingsFile() string {
 	return filepath.Join(config.DropIns(m.ConfigPath), relocatedSettings)
 }
 
-// Run carries out the plan. The cluster must be able to do without the node.
+// Run executes the plan. The cluster must be able to tolerate the node's downtime.
 func (m *Relocation) Run() error {
 	h, r := m.Host, &m.record
 	units := []string{h.Instance.AgentUnit(), r.OldUnit, h.Instance.GuardUnit(), r.Settings["unit"]} // in stop order
@@ -228,8 +228,8 @@ func (m *Relocation) save() error {
 	return writeFile(filepath.Join(m.Host.Root, relocationFile(m.Host.Instance)), string(raw)+"\n", 0o644)
 }
 
-// moveDropIns gives the new unit the old one's drop-ins, except those that it has itself. That of
-// setup is among them, because it records whether the unit was enabled.
+// moveDropIns moves the old unit's drop-ins to the new unit, except those that it already has.
+// This includes setup's drop-in, which records whether the unit was enabled.
 func (m *Relocation) moveDropIns() error {
 	dirOf := func(unit string) string { return filepath.Join(m.Host.Root, unitsDir, unit+".d") }
 	paths, err := filepath.Glob(filepath.Join(dirOf(m.record.OldUnit), "*.conf"))

@@ -13,7 +13,7 @@ import (
 )
 
 // This file is the part of a relocation that runs as the database's user. Root must not work in
-// that user's directories, where it could be led astray by links.
+// that user's directories, where symlinks could redirect it.
 
 // CheckRenames returns an error if RenameFiles would fail for a reason that can be known now.
 func CheckRenames(root string, r engine.Relocation) error {
@@ -70,8 +70,8 @@ func RenameFiles(root string, r engine.Relocation) error {
 	return nil
 }
 
-// moveInto renames from, or moves its entries if to has others or the file system insists, as an
-// overlay does.
+// moveInto renames from. It moves the entries one by one if to is not empty or if the file system
+// cannot rename the directory, as with overlayfs.
 func moveInto(from, to string) error {
 	info, err := os.Lstat(from)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -58,7 +58,7 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 	return h.apply(cfg, configPath)
 }
 
-// Check lists what Apply would change, and reports whether there is anything.
+// Check lists what Apply would change, and reports whether any change is pending.
 func (h Host) Check(cfg config.Config, configPath string) (pending bool, err error) {
 	h.checking, h.changed = true, &pending
 	err = h.apply(cfg, configPath)

@@ -106,7 +106,7 @@ type connection struct {
 	timeout   time.Duration
 	http      *http.Client
 	problem   atomic.Value // string: HeaderProblem of the latest response
-	// desiredFile is the same for HeaderDesiredFile.
+	// desiredFile is the HeaderDesiredFile of the latest response.
 	desiredFile atomic.Value
 }
 

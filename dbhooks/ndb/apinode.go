@@ -20,7 +20,7 @@ func (s *service) configureClient(ctx context.Context, args model.Args) (model.R
 }
 
 // clientBlockers returns why a serving SQL node or REST server must keep running: it could not
-// start again, or applications have no other to turn to although they should.
+// start again, or it is the last one available of several.
 func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	if v.self.ID == 0 || !v.self.Runs() {
 		return nil

@@ -74,7 +74,7 @@ func (d *dataNode) CreateSnapshot(
 	if err := d.runBackup(ctx, job, client, id); err != nil {
 		return none, fmt.Errorf("native backup %d failed: %w", id, err)
 	}
-	// A node that has just started may have a part, without which the others are useless.
+	// A node that has just started may also have a part, and the backup is useless without it.
 	if now, err := backupNodes(ctx, client); err != nil || !slices.Equal(now, nodes) {
 		return none, cmp.Or(err, fmt.Errorf("the running data nodes changed from %v to %v during the backup", nodes, now))
 	}

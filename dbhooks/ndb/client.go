@@ -43,8 +43,8 @@ func (s *service) patientClient(addrs ...string) (*mgm.Client, error) {
 	return &mgm.Client{Addrs: addrs, TLS: config}, err
 }
 
-// clusterStatus returns the view of a management node that has contact with node id, or else that
-// of any one. A management node that has just started does not see the running nodes yet.
+// clusterStatus returns the view of a management node that has contact with node id, or else of any
+// management node. One that has just started does not see the running nodes yet.
 func (s *service) clusterStatus(ctx context.Context, addrs []string, id int) (mgm.Status, error) {
 	client, err := s.client(addrs...)
 	if err != nil {

@@ -24,7 +24,7 @@ const memoryRefresh = time.Minute
 // dataNode is the engine of ndbd and ndbmtd.
 type dataNode struct {
 	*service
-	// hostMemory is the function of that name, except in tests.
+	// hostMemory is the package's hostMemory function, unless a test replaces it.
 	hostMemory func() (total, available model.Bytes)
 
 	paths         pathCheck
@@ -49,7 +49,8 @@ func (d *dataNode) id(v snapshot) int {
 	return cmp.Or(v.self.ID, d.idOnDisk())
 }
 
-// managementAddrs also works before adoption, when only database.connect names them.
+// managementAddrs returns the management nodes' addresses. Before adoption, they come from
+// database.connect.
 func (d *dataNode) managementAddrs(v snapshot) []string {
 	if v.topology != nil || d.cfg.Extra[keyConnect] == "" {
 		return v.managementAddrs()
@@ -139,7 +140,7 @@ func (d *dataNode) describe(in *model.Instance, v snapshot, status mgm.Status) {
 	}
 }
 
-// startFiles apply until the node has started.
+// startFiles are the files that apply only until the node has started.
 var startFiles = []string{copyingFile, failuresFile, consentFile}
 
 // Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its use of

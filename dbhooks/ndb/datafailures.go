@@ -60,8 +60,8 @@ func (f failures) suggestsDamage() bool {
 	return f.Count >= persistentFailures && slices.Contains([]int{assertion, internalError}, f.Code)
 }
 
-// warnings describes a persistent failure and the risk that it causes. copying says that the
-// node's files have been replaced since.
+// warnings describes a persistent failure and the risk that it causes. copying is set if the node's
+// files have been replaced since the failure.
 func (f failures) warnings(v snapshot, copying bool) []string {
 	// Such a node restarts and then waits, while the failures that it causes elsewhere are in view.
 	if f.Files && v.running() && !copying {

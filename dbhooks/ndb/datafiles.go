@@ -186,7 +186,7 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (model.Res
 		return model.Result{}, err
 	}
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
-	// The need is an estimate, so a node whose files are of no use in any case may try.
+	// The required space is an estimate, so a node whose files are unusable anyway may still try.
 	usable := requested && d.whyUnusable(v, v.self.ID) == "" || d.initialChanged(v) && !exists(d.path(copyingFile))
 	if err := d.checkRoomToReplace(v, sizeOf(dir), own); err != nil && usable {
 		return model.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced: %v", dir, err))

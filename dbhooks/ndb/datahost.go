@@ -169,7 +169,7 @@ func (d *dataNode) checkRoomForInitialRestart(v snapshot, own configini.Params) 
 
 // checkRedoLog fails if the disk of a new cluster's node is smaller than its redo log. The files
 // are sparse, so the start would succeed, and later all nodes would fill their disks together. An
-// existing cluster gets only a warning, because it needs the node more.
+// existing cluster gets only a warning, because doing without the node would be worse.
 func (d *dataNode) checkRedoLog(v snapshot, own configini.Params) error {
 	if v.self.ID == 0 || v.topology.Created || v.running() || v.launch.ID != 0 {
 		return nil

@@ -23,8 +23,8 @@ const (
 	maxLogRead = 1 << 20
 )
 
-// missedHeartbeat has the silent node in one of its two groups. A data node's report begins with
-// that node, and a management node's own report ends with it.
+// missedHeartbeat captures the unresponsive node in one of its two groups. A data node's report
+// begins with that node, and a management node's own report ends with it.
 var missedHeartbeat = regexp.MustCompile(`Node (\d+) missed heartbeat \d+(?: from node (\d+))?`)
 
 // heartbeatWatch follows a cluster log.

@@ -123,7 +123,7 @@ func (m *managementNode) Status(ctx context.Context) (model.Instance, error) {
 }
 
 // isReplaced reports whether the topology has no management node at this address. Such a node must
-// stop whatever it sees, because it shares its ID with its replacement.
+// stop regardless of the cluster's state, because it shares its ID with its replacement.
 func (m *managementNode) isReplaced(v snapshot) bool {
 	return v.topology != nil && v.self.ID == 0 && !slices.Contains(v.managementAddrs(), m.cfg.Address)
 }
@@ -358,14 +358,15 @@ func (m *managementNode) rebuild(ctx context.Context) error {
 }
 
 // checkNotReplaced fails if another management node does not have this one in its configuration.
-// The topology cannot tell: a host that boots has the one from before it went down.
+// The local topology cannot show that: on a host that has just booted, it may be out of date.
 func (m *managementNode) checkNotReplaced(ctx context.Context, v snapshot) error {
 	for _, addr := range v.managementAddrs() {
 		client, err := m.client(addr)
 		if addr == v.self.Address || err != nil {
 			continue
 		}
-		// No answer is no obstacle, because after a power loss the hosts return in any order.
+		// An unreachable peer does not block the start, because after a power loss the hosts return
+		// in any order.
 		if served, err := client.Config(ctx); err == nil && !hasNodeAt(served, v.self.ID, v.self.Address) {
 			return blocked(fmt.Sprintf("the management node at %s does not have node %d at %s; either this "+
 				"node has been replaced, or that one must be restarted", addr, v.self.ID, v.self.Address))

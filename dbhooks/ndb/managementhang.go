@@ -96,7 +96,7 @@ func (m *managementNode) judgeHang(ctx context.Context, v snapshot) {
 
 var errNotHung = errors.New("ndb_mgmd is not hung")
 
-// checkKill returns nil if the server is hung, not merely out of the agent's reach, and its end
+// checkKill returns nil if the server is hung, not merely unreachable for the agent, and killing it
 // cannot cost the cluster its arbitrator: the process is frozen, or another one can take over.
 func (m *managementNode) checkKill(ctx context.Context, v snapshot) error {
 	client, err := m.patientClient(m.address())

@@ -17,8 +17,8 @@ import (
 const (
 	// consentFile lets the data node start without the nodes that it names.
 	consentFile = "ferryman-partial-start.json"
-	// consentLasts is the time within which the start must begin. A later one could meet another
-	// situation than the operator has checked.
+	// consentLasts is the time within which the start must begin. Later, the situation may no
+	// longer be the one that the operator checked.
 	consentLasts = 10 * time.Minute
 	// partialStartAdviceAfter allows for hosts that boot at different speeds.
 	partialStartAdviceAfter = time.Minute
@@ -114,7 +114,7 @@ func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string,
 	if !confirm(describeNodes(absent), saved) {
 		return fmt.Errorf("%w: nothing was changed", model.ErrRefused)
 	}
-	// The answer may have taken long.
+	// The operator may have taken a long time to confirm.
 	if now, err := d.checkPartialStart(ctx); err != nil {
 		return err
 	} else if !slices.Equal(now, absent) {
@@ -131,7 +131,7 @@ func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string,
 	if err != nil || waiting.PID == 0 {
 		return err
 	}
-	// Only this process, because the agent may start the next one at any moment.
+	// Kill only this process, because the agent may start the next one at any moment.
 	return signalWorker(waiting.PID)
 }
 

@@ -95,7 +95,7 @@ func findProgram(home, name string) (string, error) {
 	return "", err
 }
 
-// oraclePackages names the package of each server. None of them brings the tools along.
+// oraclePackages names the package of each server. None of these packages includes the tools.
 var oraclePackages = map[string]string{
 	"ndb_mgmd": "management-server", "ndbd": "data-node", "ndbmtd": "data-node", "mysqld": "server",
 }

@@ -42,7 +42,8 @@ const (
 	loadFinished loadPhase = "finished"
 )
 
-// access is whom the data nodes admit. Each node enters and leaves single user mode by itself.
+// access describes which API nodes the data nodes admit. Each node enters and leaves single user
+// mode by itself.
 type access string
 
 const (

@@ -149,7 +149,7 @@ func (s *sqlNode) copyFrom(ctx context.Context, db *sql.DB, v snapshot, source s
 }
 
 // disableEvents returns objects with all events disabled. It adds the events of the node that this
-// one replaces, which may have been their only home, and a note on those that were running there.
+// one replaces, which may exist nowhere else, and a note on those that were running there.
 func (s *sqlNode) disableEvents(
 	ctx context.Context, db *sql.DB, v snapshot, objects sqlobjects.Set, notes []string,
 ) (sqlobjects.Set, []string, error) {

@@ -54,7 +54,8 @@ func serverOptions(parameters map[string]string) map[string]string {
 	return options
 }
 
-// baseArgs returns the arguments of every run of mysqld. The first must come first.
+// baseArgs returns the arguments of every run of mysqld. The first one must stay first on the
+// command line.
 func baseArgs(options string) []string {
 	args := []string{"--defaults-file=" + options}
 	if os.Geteuid() == 0 {

@@ -129,8 +129,8 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 }
 
 // Command prepares a start that accepts no writes. An empty directory gets a placeholder database.
-// That and the data of a primary wait at a gate; all others start as a standby. During a pause the
-// cluster's data start as the operator has left them.
+// A placeholder or a former primary waits at a gate; all other data start as a standby. During a
+// pause, the cluster's data start as the operator left them.
 func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
 		return e.reserve.Command(ctx, u, home)

@@ -208,7 +208,7 @@ func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []
 }
 
 // createRole sends only the password's verifier, because the server may log the statement. It
-// leaves an existing role alone, because standbys or people may be using it.
+// leaves an existing role alone, because standbys or users may depend on it.
 func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a engine.Admission) error {
 	switch stored, err := s.storedPassword(ctx, run, a.Username); {
 	case err != nil || verifies(stored, a.Password):

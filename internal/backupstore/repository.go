@@ -25,7 +25,7 @@ const (
 )
 
 // ErrEmptied means that a repository that the cluster has used is gone. Creating it again would
-// divide the backups and the log between two places.
+// split the backups and the WAL archive between two locations.
 var ErrEmptied = errors.New("the repository is empty, although this cluster has used it; mount " +
 	"its storage again, or change backups.repository.name to begin a new one")
 

@@ -108,8 +108,8 @@ func (c *conversion) services() (all []service) {
 	return all
 }
 
-// checkService reports the keys of a service that config.ini cannot tell. dirs holds the services
-// that were checked before, by data directory.
+// checkService reports the keys of a service that cannot be derived from config.ini. dirs holds the
+// services that were checked before, by data directory.
 func (c *conversion) checkService(s service, guessedUnit string, dirs map[string]string) {
 	key := "service " + s.slot
 	guesses := map[string]string{"unit": guessedUnit}

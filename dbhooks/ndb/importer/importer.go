@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks/ndb/internal/configini"
 )
 
-// Options holds what config.ini does not say.
+// Options holds the inputs that config.ini does not contain.
 type Options struct {
 	Path    string // of config.ini on the management hosts
 	Dir     string // where the generated files will be installed

@@ -13,7 +13,7 @@ import (
 	"ferryman/internal/engines/handback"
 )
 
-// HandBack lists or makes the changes with which a running database does without Ferryman. It must
+// HandBack lists or makes the changes that let a running database work without Ferryman. It must
 // run as the database's user.
 func HandBack(ctx context.Context, db config.Database, r handback.Request) (handback.Summary, error) {
 	from, to := filepath.Clean(db.DataDir), filepath.Join(r.Destination, db.Slot)

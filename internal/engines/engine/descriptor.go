@@ -87,8 +87,8 @@ type Descriptor struct {
 	AvoidsPackage func(s Service, name string) bool
 	// Misplaced returns a warning if the service needs a Relocation, or "".
 	Misplaced func(Service) string
-	// Relocation plans one, or returns nil if none is needed. root is the host's root directory, or
-	// "" for this host. fixed is a text whose paths must remain valid.
+	// Relocation plans a relocation, or returns nil if none is needed. root is the host's root
+	// directory, or "" for this host. fixed is a text whose paths must remain valid.
 	Relocation func(s Service, root, fixed string) (*Relocation, error)
 	// PrepareProcess runs in the database's unit just before the server is executed. It can only
 	// log failures, because they must not keep the database down.

@@ -47,7 +47,7 @@ type Content struct {
 	Unmovable string
 	// Unadoptable is why the server cannot become the first primary as it runs, or "".
 	Unadoptable string
-	// Password is set if the agents must use one that the server has already, as when they share it
+	// Password is set if the agents must use the server's existing password, as when they share it
 	// with clients. It points to "" if the server needs none.
 	Password *string
 	// KeptSettings are added to the service's section if the server keeps running.

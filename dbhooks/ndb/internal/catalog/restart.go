@@ -9,7 +9,8 @@ import (
 	"ferryman/dbhooks/ndb/internal/configini"
 )
 
-// A Restart is what a configuration change takes. Greater values are more disruptive.
+// A Restart is the kind of restart that a configuration change requires. Greater values are more
+// disruptive.
 type Restart int
 
 // The kinds of restart.
@@ -28,7 +29,7 @@ func (r Restart) String() string {
 	}[r]
 }
 
-// Restart returns what a change of the parameter takes.
+// Restart returns the kind of restart that a change of the parameter requires.
 func (p Param) Restart() Restart {
 	switch system := p.Scope == "system"; {
 	case system && p.Initial:

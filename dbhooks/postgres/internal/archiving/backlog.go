@@ -23,7 +23,7 @@ import (
 // archiverGrace is how long a former primary may go on archiving although commits wait for it.
 const archiverGrace = 3 * time.Second
 
-// AbandonBacklog ends a former primary that is still archiving, if commits are blocked until it
+// AbandonBacklog stops a former primary that is still archiving, if commits are blocked until it
 // returns as a standby. The new primary should archive the segments that it has; the others are
 // preserved here. Until they are found in the archive, this node reports them as a possible gap.
 func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) error {

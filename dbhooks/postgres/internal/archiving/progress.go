@@ -73,7 +73,7 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 		}
 		p.Oldest = min(cmp.Or(p.Oldest, name[8:]), name[8:])
 	}
-	// The script also fails for the other repository's sake, and while the second one is slow.
+	// The script also fails when only the other repository fails, and while the second one is slow.
 	if second && p.Scripted || marks.Has(p.Failing) || !fsutil.HasAny(dir, p.Failing+".ready") && p.Scripted {
 		p.Failing = ""
 	}

@@ -11,7 +11,7 @@ import (
 	"ferryman/model"
 )
 
-// restorer recovers a copy and puts it in its place.
+// restorer recovers a copy and installs it at its destination.
 type restorer func(*RestoredCopy, context.Context) (model.RestorePoint, error)
 
 // PlanRestore returns job with the backup from which RestoreBackup would start, and with the
@@ -36,7 +36,7 @@ func (m *Manager) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhoo
 	return job, err
 }
 
-// orderBases returns the backups to try, best first, and the doubt about each.
+// orderBases returns the backups to try, best first, and each one's score from doubt.
 func (j *Job) orderBases(listed Catalog, plan RecoveryPlan) (bases []BaseBackup, doubts map[string]int) {
 	if bases = []BaseBackup{plan.Base}; j.Target.Backup == "" && j.Target.FromBackup == "" {
 		bases = plan.usableBases()
@@ -52,7 +52,7 @@ func (j *Job) orderBases(listed Catalog, plan RecoveryPlan) (bases []BaseBackup,
 	return bases, doubts
 }
 
-// restoreTarget plans a restore to the job's target and carries it out with restore. If a backup is
+// restoreTarget plans a restore to the job's target and runs it with restore. If a backup is
 // damaged, an earlier backup and more WAL lead to the same data.
 func (j *Job) restoreTarget(ctx context.Context, restore restorer) (model.RestorePoint, error) {
 	listed, err := j.ReadCatalog(ctx)
@@ -102,7 +102,7 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (model.Restor
 	}
 }
 
-// restoreBase carries out one plan. badFiles reports that it failed on the backup's own files.
+// restoreBase runs one plan. badFiles reports that it failed on the backup's own files.
 func (j *Job) restoreBase(
 	ctx context.Context, plan RecoveryPlan, restore restorer,
 ) (point model.RestorePoint, badFiles bool, err error) {

@@ -73,7 +73,7 @@ func (c Catalog) ranges() (all []model.RestoreRange) {
 		if !ok {
 			continue
 		}
-		// The backups of an idle source's standby all hold the same moment.
+		// While the source is idle, all backups of its standby represent the same point in time.
 		if n := len(all); n > 0 && s.Alone && all[n-1].From.Equal(from) {
 			all = all[:n-1]
 		}

@@ -125,8 +125,8 @@ func (o Owner) withoutAbandoned(system string, timeline uint32, data string) Own
 	return o
 }
 
-// checkOwner fails if another cluster owns the job's repository. That of a second one says nothing
-// about which cluster may accept writes.
+// checkOwner fails if another cluster owns the job's repository. The owner of a second repository
+// says nothing about which cluster may accept writes.
 func checkOwner(job dbhooks.BackupJob, o Owner) error {
 	claim := backupstore.Claim{Cluster: job.Repository.Cluster, CanDemote: !job.Second}
 	if err := claim.Check(o.Owner); err != nil {

@@ -78,7 +78,8 @@ func (c Catalog) plan(t model.RestoreTarget, reach model.Place) (RecoveryPlan, e
 			return s.planTime(t.Time), nil
 		}
 	}
-	// Only the recovery can tell whether a commit in the first backup's last second is in the way.
+	// Only the recovery can show whether a commit in the first backup's last second makes the
+	// target unreachable.
 	for _, s := range slices.Backward(c.Spans) {
 		from, _, ok := s.period()
 		if ok && !s.Alone && t.Time.Before(from) && !t.Time.Before(s.Backups[0].ended) && !t.Time.Before(s.since) {

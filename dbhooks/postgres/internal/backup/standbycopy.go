@@ -162,7 +162,8 @@ func (j *Job) settleCopy(
 			"checkpoint; the backup can be taken after the next one, so wait or run CHECKPOINT there")
 	}
 	if contents.LastRecord == start.LSN {
-		// The source was shut down. pg_control names this only record, so nothing is to replay.
+		// The source was shut down. pg_control names the only record, so there is nothing to
+		// replay.
 		err = fsutil.RemoveFiles(data, control.BackupLabelName)
 	} else {
 		err = j.recoverCopy(ctx, program, before.Major(), data, contents)

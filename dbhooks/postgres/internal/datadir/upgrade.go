@@ -17,7 +17,7 @@ const upgradeName = "ferryman-major-upgrade.json"
 // UpgradePrefix begins the suffix of the spare directories of a major upgrade.
 const UpgradePrefix = ".upgrade-"
 
-// UpgradeStage is how far this node's files have come in a major upgrade.
+// UpgradeStage is the progress of this node's files in a major upgrade.
 type UpgradeStage string
 
 // The stages, in order. From UpgradeHalted on, the server must not be started.
@@ -39,7 +39,7 @@ const (
 type Upgrade struct {
 	ID    uint64       `json:"id,omitempty"`
 	Stage UpgradeStage `json:"stage,omitempty"`
-	// Runs is the major version that the cluster last had this node run.
+	// Runs is the major version that the cluster last assigned to this node.
 	Runs string `json:"runs,omitempty"`
 	// From and To are the two versions.
 	From UpgradeSide `json:"from,omitzero"`

@@ -26,8 +26,8 @@ import (
 	"ferryman/model"
 )
 
-// activate puts the converted data in the place of the old ones, after the commit. The primary then
-// does what must precede the first write.
+// activate replaces the old data with the converted data, after the commit. The primary then does
+// the work that must precede the first write.
 func (j *job) activate(ctx context.Context) error {
 	runs := strconv.Itoa(j.record.To.Major)
 	if j.require(datadir.UpgradeNone) == nil && j.data.Major() == runs {
@@ -229,7 +229,8 @@ func (j *job) settleFiles(ctx context.Context) (err error) {
 	return j.enter(datadir.UpgradeHalted)
 }
 
-// setAside empties the data directory, and returns where a real database was preserved.
+// setAside empties the data directory. If that held a real database, it returns the path at which
+// the database was preserved.
 func (j *job) setAside(ctx context.Context) (aside string, err error) {
 	st, err := j.data.LoadState()
 	if err != nil {

@@ -54,7 +54,7 @@ func walk(data, name string, visit func(name string, info fs.FileInfo) error) er
 	return err
 }
 
-// walkVersion is walk over a data directory that skips what belongs to others in its tablespaces.
+// walkVersion is like walk, but skips the directories of other versions in the tablespaces.
 func walkVersion(data string, major int, roots []string, visit func(string, fs.FileInfo) error) error {
 	for _, root := range roots {
 		err := walk(data, root, func(name string, info fs.FileInfo) error {

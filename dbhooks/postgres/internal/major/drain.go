@@ -18,8 +18,8 @@ const (
 	// drainPatience is how long the consumers of logical slots may take to confirm the last
 	// changes, unless the step has more than twice that.
 	drainPatience = 20 * time.Second
-	// backlogPatience is how long the checkpoint and they may take beforehand, while the cluster
-	// serves.
+	// backlogPatience is how long the checkpoint and the logical consumers may take before the
+	// downtime begins.
 	backlogPatience = 30 * time.Minute
 	// carriesSlotsFrom is the first version whose slots pg_upgrade keeps, and refuses if they are
 	// behind.
@@ -74,9 +74,9 @@ func (j *job) drainLogicalSlots(ctx context.Context, p *postmaster.Process) erro
 	})
 }
 
-// awaitConfirmation shuts the clients out, and sees every slot confirm their last changes. The exit
-// of a sender would not prove that, since it also exits if its consumer fails, and these versions
-// do not save a slot's final position.
+// awaitConfirmation locks the clients out, and waits until every slot has confirmed their last
+// changes. The exit of a sender would not prove that, since it also exits if its consumer fails,
+// and these versions do not save a slot's final position.
 func (j *job) awaitConfirmation(ctx context.Context, p *postmaster.Process, database string) error {
 	c, err := j.dialer.DialOrdinary(ctx, database)
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 	"ferryman/internal/host/child"
 )
 
-// outputDir is where pg_upgrade keeps its logs and reports, in the new data directory. That of
-// PostgreSQL 14 uses its working directory.
+// outputDir is where pg_upgrade keeps its logs and reports, in the new data directory. In
+// PostgreSQL 14, pg_upgrade uses its working directory instead.
 const outputDir, outputDirSince = "pg_upgrade_output.d", 15
 
 // runUpgrade runs pg_upgrade --link from u.Here to u.New, and does not sync the result. No server
@@ -51,7 +51,7 @@ func runUpgrade(ctx context.Context, u datadir.Upgrade) error {
 	if err == nil {
 		return nil
 	}
-	// Its servers have sessions of their own.
+	// The servers that pg_upgrade starts run in their own process sessions.
 	stopped := stopServers(context.WithoutCancel(ctx), u)
 	if ctx.Err() != nil {
 		return errors.Join(context.Cause(ctx), stopped)

@@ -200,7 +200,8 @@ func (j *job) prepare(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	// The backups of the old version are to reach its end, and the shutdown would wait for that.
+	// Archive the old version's WAL now: its backups must be complete, and the shutdown would wait
+	// for the archiver.
 	if cluster, _ := dbhooks.ReadClusterInfo(j.cfg.Dir); cluster.Backups != nil && t.running["archive_mode"] != "off" {
 		if _, err := j.archive.Flush(ctx, c, false, func(model.Bytes) {}); err != nil {
 			return err

@@ -8,8 +8,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
-// checkSource takes the place of checkVolumes on a node of a standby cluster, which is not
-// converted but cloned again.
+// checkSource replaces checkVolumes on a node of a standby cluster, which is cloned again instead
+// of being converted.
 func (t *trial) checkSource(ctx context.Context, remote dbhooks.StandbySource) (err error) {
 	if t.plan.Here, err = datadir.VolumesOf(t.path); err != nil {
 		return err

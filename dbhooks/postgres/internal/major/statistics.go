@@ -49,7 +49,7 @@ func analyzeCoarsely(ctx context.Context, s *private.Server, major int) error {
 	return ctx.Err()
 }
 
-// analyze gathers the statistics of all tables, while the server serves.
+// analyze gathers the statistics of all tables while the server is in service.
 func (m *Manager) analyze(ctx context.Context) error {
 	var databases []string
 	if err := m.query(ctx, session.FallbackDatabase, databasesQuery, &databases); err != nil {

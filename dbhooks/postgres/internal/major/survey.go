@@ -71,7 +71,7 @@ type slot struct {
 	Status string `json:"wal_status"`
 }
 
-// isUsers reports whether somebody other than the engine consumes s.
+// isUsers reports whether s belongs to a user rather than to the engine.
 func (s slot) isUsers() bool { return !replslot.OwnName.MatchString(s.Name) }
 
 const slotsQuery = `select coalesce(json_agg(s order by slot_name), '[]') from pg_replication_slots s where not temporary`

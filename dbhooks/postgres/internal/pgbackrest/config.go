@@ -40,7 +40,7 @@ type Tool struct {
 	// Second means that Dir is the SecondDir of the server's scripts.
 	Second bool
 	Tuning Tuning
-	// Reserve, if set, replaces the function of that name in the scripts.
+	// Reserve, if set, overrides the result of the function Reserve in the scripts.
 	Reserve func(size model.Bytes) model.Bytes
 	// Started, if set, receives the ID of each process that copies a database.
 	Started func(pid int)

@@ -93,8 +93,8 @@ func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, er
 	return result, m.settings.CheckRunning(ctx, c, parameters)
 }
 
-// shortcutTime bounds hasReplayed, whose failure only adds to the time without writes. It exceeds
-// the session's lock_timeout, so that a lock does not cost the session.
+// shortcutTime bounds hasReplayed, whose failure only adds to the write downtime. It exceeds the
+// session's lock_timeout, so that a lock does not cost the session.
 const shortcutTime = 200 * time.Millisecond
 
 // hasReplayed returns the position of a standby if it is known to have replayed want. It uses the

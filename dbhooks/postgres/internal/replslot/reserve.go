@@ -26,8 +26,8 @@ func IsReserveName(name string) bool { return reserveName.MatchString(name) }
 // IsReserve reports whether s feeds the reserve.
 func (s Slot) IsReserve() bool { return s.Type == "logical" && IsReserveName(s.Name) }
 
-// ReserveDropReason returns why a slot of the reserve must go even if it is in use, or "". Dropping
-// it ends the way back, so being idle is no reason.
+// ReserveDropReason returns why a slot of the reserve must be dropped even if it is in use, or "".
+// Dropping it makes the upgrade impossible to undo, so being idle is no reason.
 func (s Slot) ReserveDropReason(end wal.LSN, space *model.Disk) string {
 	if !s.IsReserve() || s.Lost { // a lost one retains nothing, and tells the reserve what happened
 		return ""

@@ -1,3 +1,3 @@
-// Package report carries what operations have to say to the operator: notes, progress and lasting
+// Package report passes information from operations to the operator: notes, progress and persistent
 // findings.
 package report

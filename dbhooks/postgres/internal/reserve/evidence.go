@@ -12,7 +12,8 @@ import (
 	"ferryman/model"
 )
 
-// evidence is what the new version's primary shows of the things that replication does not carry.
+// evidence is a snapshot of the state on the new version's primary that logical replication does
+// not transfer.
 type evidence struct {
 	Shared    definitions           `json:"shared"`
 	Databases map[string]*contents  `json:"databases"`
@@ -36,7 +37,7 @@ type lsn struct{ wal.LSN }
 
 func (l lsn) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
 
-// preparedTransaction would be replicated only at its commit.
+// preparedTransaction is a prepared transaction. It would be replicated only at its commit.
 type preparedTransaction struct {
 	Name string `json:"name"`
 	Old  bool   `json:"old"` // its coordinator should have ended it by now

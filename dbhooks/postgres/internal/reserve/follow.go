@@ -141,7 +141,7 @@ type primary struct {
 	lineage wal.Lineage
 }
 
-// findPrimary asks all other members. It passes over a primary that the cluster has replaced.
+// findPrimary asks all other members. It ignores a primary that the cluster has replaced.
 func (m *Manager) findPrimary(ctx context.Context, cluster dbhooks.ClusterInfo) (found primary, err error) {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()

@@ -45,8 +45,8 @@ type record struct {
 	History string `json:"history,omitempty"`
 	// Verdicts has an entry for each of the reserve's tables, by database and OID.
 	Verdicts map[string]map[uint32]verdict `json:"verdicts"`
-	// Diverged is the loss of having followed a primary beyond the point where the next one took
-	// over.
+	// Diverged describes the loss if the reserve applied WAL from a former primary beyond the point
+	// of a failover.
 	Diverged string `json:"diverged,omitempty"`
 	// Losses are those of the last comparison.
 	Losses []string `json:"losses,omitempty"`

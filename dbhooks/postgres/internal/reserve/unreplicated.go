@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// This file has what the agent carries to the reserve itself, because logical replication does not.
+// This file copies to the reserve the state that logical replication does not transfer.
 
 // copyValues gives the reserve the primary's sequence values and passwords.
 func (m *Manager) copyValues(ctx context.Context, now *evidence) error {

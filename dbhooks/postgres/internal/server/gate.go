@@ -42,7 +42,8 @@ func gated(args []string) []string {
 	return append([]string{subprocess.Shell, "-c", gateScript, "ferryman-gate"}, args...)
 }
 
-// Gate is the unit's process from its start until it has become a postmaster.
+// Gate is the unit's process while it waits for permission to start PostgreSQL, until it has become
+// the postmaster.
 type Gate struct {
 	*os.Process
 	fifo, data string

@@ -21,8 +21,8 @@ import (
 )
 
 // Command prepares a start that accepts no writes. An empty directory gets a placeholder database.
-// That and the data of a primary wait at a gate; all others start as a standby. During a pause the
-// cluster's data start as the operator has left them.
+// A placeholder or a former primary waits at a gate; all other data start as a standby. During a
+// pause, the cluster's data start as the operator left them.
 func (c *Controller) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	cmd, err := c.prepareCommand(ctx, home)
 	if err != nil {

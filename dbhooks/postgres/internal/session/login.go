@@ -274,7 +274,7 @@ func HasCode(err error, codes ...string) bool {
 	return pgErr != nil && slices.Contains(codes, pgErr.Code)
 }
 
-// timedOut reports whether the server was too slow. A lookup that times out is not its fault.
+// timedOut reports whether the server was too slow. A DNS timeout does not count.
 func timedOut(err error) bool {
 	if hostname.IsUnresolved(err) {
 		return false

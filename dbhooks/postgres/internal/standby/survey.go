@@ -17,7 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-// remoteTimeout limits the questions to a remote cluster's servers, any of which may be dead.
+// remoteTimeout limits the queries to a remote cluster's servers, any of which may be dead.
 const remoteTimeout = 5 * time.Second
 
 // remoteLine is the timeline of a remote cluster's primary.

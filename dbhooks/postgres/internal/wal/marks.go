@@ -136,7 +136,7 @@ func markKind(header []byte) MarkKind {
 	return 0
 }
 
-// decodeMark decodes the record that Next has just read. Its Kind is 0 if it is no mark.
+// decodeMark decodes the record that Next has just read. Kind is 0 if the record is not a mark.
 func (l *Reader) decodeMark(at LSN, major int) (Mark, error) {
 	const nameSize, checkpointSize = 64, 88 // the latter from PostgreSQL 13 to 18
 	if l.torn || markKind(l.record) == 0 {
