@@ -109,7 +109,7 @@ func TestDnfOnAHost(t *testing.T) {
 		name string
 		play func(*testing.T)
 	}{
-		{"what cannot go well is refused beforehand", f.refuses},
+		{"unsafe changes are refused beforehand", f.refuses},
 		{"forth, held, and back without a source", f.forthAndBack},
 		{"rollback after a failing script", f.fails},
 		{"cut off", f.cutOff},
@@ -125,7 +125,7 @@ func TestDnfOnAHost(t *testing.T) {
 	}
 }
 
-func (f *fedora) expectRefused(t *testing.T) {
+func (f *fedora) refuses(t *testing.T) {
 	for _, scene := range []struct {
 		p        model.Package
 		do, undo string

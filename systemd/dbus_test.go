@@ -242,8 +242,8 @@ func TestStartTimeouts(t *testing.T) {
 	}
 }
 
-// TestUnitCanExtendItsStopTimeout stops a unit that outlasts TimeoutStopSec by requesting more time. The
-// unit runs this test binary.
+// TestUnitCanExtendItsStopTimeout stops a unit that outlasts TimeoutStopSec by requesting more
+// time. The unit runs this test binary.
 func TestUnitCanExtendItsStopTimeout(t *testing.T) {
 	const asUnit = "EXTENDED_TEST_UNIT"
 	if os.Getenv(asUnit) != "" {
@@ -382,7 +382,8 @@ func TestStartJoinsAStartInProgress(t *testing.T) {
 	}
 }
 
-// TestJobsSurviveBusRestart restarts D-Bus and re-executes systemd during jobs that take three seconds.
+// TestJobsSurviveBusRestart restarts D-Bus and re-executes systemd during jobs that take three
+// seconds.
 func TestJobsSurviveBusRestart(t *testing.T) {
 	b := hostBus(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
