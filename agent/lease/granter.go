@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"fmt"
 	"sync"
 	"time"
 
@@ -45,6 +46,22 @@ func (g *Granter) Grant(read func() (epoch uint64, length model.Duration, err er
 	}
 	g.epoch, g.last = epoch, g.clock()
 	return length, nil
+}
+
+// Grantable returns the length of the lease that s allows node to hold in epoch, or a refusal.
+func Grantable(s model.State, node model.NodeID, epoch uint64) (model.Duration, error) {
+	var reason string
+	switch p := s.Primary; {
+	case p.Node != node || p.Epoch != epoch:
+		reason = fmt.Sprintf("the current primary is %s (promotion epoch %d)", s.Members[p.Node].Name, p.Epoch)
+	case p.Lease == nil:
+		reason = "failover is manual, so no primary lease is needed"
+	case s.Failover != nil:
+		reason = "a failover is in progress: " + s.Failover.Why
+	default:
+		return p.Lease.Length, nil
+	}
+	return 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, model.ErrRefused, reason)
 }
 
 // View returns the planner's view of the lease in s, which must have been read before the call.

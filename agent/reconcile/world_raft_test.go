@@ -1,12 +1,12 @@
 package reconcile_test
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"ferryman/agent/lease"
 	"ferryman/agent/state"
 	"ferryman/model"
 )
@@ -155,8 +155,6 @@ func (w *world) requestLease(n *simNode, epoch uint64, reply func(time.Duration,
 	})
 }
 
-var errNotGranted = errors.New("not granted")
-
 // grant answers a lease request: it commits a barrier, and then calls the real Granter with this
 // leader's copy of the state. A deposed leader also answers if its barrier was confirmed before the
 // new leader was elected.
@@ -172,11 +170,8 @@ func (w *world) grant(l, n *simNode, epoch uint64, reply func(time.Duration, boo
 		}
 		w.later(l, w.delay(), func() {
 			length, err := l.granter.Grant(func() (uint64, model.Duration, error) {
-				p := l.knows.Primary
-				if p.Node != n.id || p.Epoch != epoch || p.Lease == nil || l.knows.Failover != nil {
-					return 0, 0, errNotGranted
-				}
-				return p.Epoch, p.Lease.Length, nil
+				length, err := lease.Grantable(l.knows, n.id, epoch)
+				return epoch, length, err
 			})
 			if err == nil && w.leader != l {
 				w.counts["deposed leaders that answered"]++

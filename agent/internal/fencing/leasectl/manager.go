@@ -101,20 +101,11 @@ func (m *Manager) grant(ctx context.Context, to model.NodeID, epoch uint64) (mod
 			"that it is still the Raft leader: %w", err)
 	}
 	return m.Granter.Grant(func() (uint64, model.Duration, error) {
-		s := m.cfg.Group.State()
-		var reason string
-		switch p := s.Primary; {
-		case p.Node != to || p.Epoch != epoch:
-			reason = fmt.Sprintf("the current primary is %s (promotion epoch %d)", s.Members[p.Node].Name, p.Epoch)
-		case p.Lease == nil:
-			reason = "failover is manual, so no primary lease is needed"
-		case s.Failover != nil:
-			reason = "a failover is in progress: " + s.Failover.Why
-		default:
+		length, err := lease.Grantable(m.cfg.Group.State(), to, epoch)
+		if err == nil {
 			m.granted.Store(epoch)
-			return p.Epoch, p.Lease.Length, nil
 		}
-		return 0, 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, model.ErrRefused, reason)
+		return epoch, length, err
 	})
 }
 
