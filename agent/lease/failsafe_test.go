@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -205,5 +206,83 @@ func TestFailsafeNeedsWitnessesOnlyForTheVoteCount(t *testing.T) {
 		if got := cs.Deadline(s, slices.Collect(maps.Keys(s.Members))) > 0; got != tt.want {
 			t.Errorf("%v of %v confirm: extended = %v, want %v", tt.confirm, tt.members, got, tt.want)
 		}
+	}
+}
+
+func TestFailsafeDeadline(t *testing.T) {
+	s := stateOf("p", "r", "lost")
+	s.Members["lost"], s.Departed = model.Member{Lost: true}, []model.NodeID{"departed"}
+	var cs Confirmations
+	cs.Add("r", Confirmation{At: time.Minute, Length: simTTL, Members: []model.NodeID{"p", "r", "departed"}})
+	cs.Add("r", Confirmation{At: time.Second, Length: simTTL}) // delayed in the network
+	want := time.Minute + simTTL - model.Allowance(simTTL)
+	if got := cs.Deadline(s, []model.NodeID{"p", "r", "lost"}); got != want {
+		t.Errorf("the deadline is %s, want %s", got, want)
+	}
+}
+
+func TestShorterPromiseKeepsTheLongerOne(t *testing.T) {
+	var p Promise
+	p.Make(0, 20*time.Second)
+	p.Make(time.Second, time.Second)
+	if got := p.Remaining(2 * time.Second); got != 20*time.Second {
+		t.Errorf("%s remain, want 20s", got)
+	}
+}
+
+// hookedGuard is a guard that calls a function when it is armed.
+type hookedGuard struct {
+	Guard
+	armed func()
+}
+
+func (hookedGuard) Check(context.Context) error { return nil }
+
+func (g hookedGuard) Arm(context.Context, uint64, time.Duration) error {
+	g.armed()
+	return nil
+}
+
+func TestFailsafeExtendsOnlyARunningLeaseThatWasNotRefused(t *testing.T) {
+	held := Wanted{Known: true, Epoch: 1, Serial: 1, Length: model.Duration(simTTL)}
+	for _, tt := range []struct {
+		name         string
+		renewal      error
+		serial       uint64
+		expiresInArm bool
+		want         time.Duration
+	}{
+		{"no leader", model.ErrUnavailable, 1, false, 2 * simTTL},
+		{"the leader refuses", model.ErrRefused, 1, false, simTTL},
+		{"another lease is wanted", model.ErrUnavailable, 2, false, simTTL},
+		{"it expires while the guard is armed", model.ErrUnavailable, 1, true, 0},
+	} {
+		want := held
+		want.Serial = tt.serial
+		var h *Holder
+		h = NewHolder(Config{
+			Clock:    func() time.Duration { return time.Second },
+			Wanted:   func() (Wanted, <-chan struct{}) { return want, nil },
+			Renew:    func(context.Context, uint64) (model.Duration, error) { return 0, tt.renewal },
+			Failsafe: func(uint64) time.Duration { return 2 * simTTL },
+			Guard: hookedGuard{armed: func() {
+				if tt.expiresInArm {
+					h.expire(1, simTTL)
+				}
+			}},
+			Changed: func() {}, Log: slog.New(slog.DiscardHandler),
+		})
+		h.change(held, simTTL, held.Length)
+		if h.step(t.Context(), want); h.until != tt.want {
+			t.Errorf("%s: the lease lasts until %s, want %s", tt.name, h.until, tt.want)
+		}
+	}
+}
+
+func TestExpirySparesALeaseThatWasJustRenewed(t *testing.T) {
+	h := NewHolder(Config{Clock: func() time.Duration { return simTTL }, Changed: func() {}})
+	h.change(Wanted{Epoch: 1}, 2*simTTL, model.Duration(simTTL))
+	if h.expire(1, simTTL) || h.Status() == nil {
+		t.Error("the previous deadline ended the renewed lease")
 	}
 }

@@ -21,6 +21,7 @@ type counted struct {
 	*fake.Guard
 	mu      sync.Mutex
 	disarms int
+	givens  int
 	silent  bool // it does not answer
 }
 
@@ -39,6 +40,13 @@ func (g *counted) Disarm(ctx context.Context) error {
 	g.disarms++
 	g.mu.Unlock()
 	return g.Guard.Disarm(ctx)
+}
+
+func (g *counted) Given(ctx context.Context) error {
+	g.mu.Lock()
+	g.givens++
+	g.mu.Unlock()
+	return g.Guard.Given(ctx)
 }
 
 func (g *counted) letGo() int {
@@ -604,6 +612,27 @@ func TestHold(t *testing.T) {
 			release()
 			if !errors.Is(context.Cause(ctx), context.Canceled) || h.Status() == nil {
 				t.Errorf("ended with %v, held %v", context.Cause(ctx), h.Status())
+			}
+		})
+	})
+	t.Run("reports only a finished operation to the guard", func(t *testing.T) {
+		bubble(t, func(t *testing.T) {
+			b := newBeside(t, wanted(5*time.Second))
+			h, _ := b.agent()
+			for _, interrupted := range []bool{false, true} {
+				ctx, cancel := context.WithCancel(t.Context())
+				_, release, err := h.Hold(ctx, 3)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if interrupted { // it may still make the database writable
+					cancel()
+				}
+				release()
+				cancel()
+				if b.guard.givens != 1 {
+					t.Errorf("interrupted %v: %d reports in total, want 1", interrupted, b.guard.givens)
+				}
 			}
 		})
 	})

@@ -1,0 +1,134 @@
+package election
+
+import (
+	"testing"
+
+	"ferryman/model"
+)
+
+// replica returns a synchronous candidate at an offset of the current history.
+func replica(name string, offset uint64, edits ...func(*Node)) Node {
+	n := Node{
+		ID: model.NodeID(name), Name: name, Position: at(offset), Candidate: true, Synchronous: true, Replicates: true,
+	}
+	for _, edit := range edits {
+		edit(&n)
+	}
+	return n
+}
+
+func at(offset uint64) Position {
+	return Position{HasData: true, History: "h", Offset: offset, Order: 2}
+}
+
+func excluded(n *Node)     { n.Candidate, n.Excluded = false, true }
+func ineligible(n *Node)   { n.Ineligible = "it is in maintenance" }
+func disconnected(n *Node) { n.Replicates = false }
+func primary(n *Node)      { n.Primary, n.Synchronous = true, false }
+func empty(n *Node)        { n.Position = Position{} }
+
+func TestDecide(t *testing.T) {
+	nodes := func(all ...Node) Evidence { return Evidence{Nodes: all} }
+	a, b := replica("a", 10), replica("b", 20)
+	for _, tt := range []struct {
+		name        string
+		evidence    Evidence
+		policy      Policy
+		outcome     Outcome
+		node, ahead model.NodeID
+	}{
+		{"no candidate", nodes(replica("a", 10, excluded)), Policy{}, Wait, "", ""},
+		{"an ineligible candidate", nodes(replica("a", 10, ineligible)), Policy{Consent: true}, Wait, "a", ""},
+		{"the most advanced wins", nodes(a, b), Policy{}, Promote, "b", ""},
+		{"also with consent", nodes(a, b), Policy{Consent: true}, Promote, "b", ""},
+		{"the first wins a tie", nodes(a, replica("b", 10)), Policy{}, Promote, "a", ""},
+		{"an ineligible node is ahead", nodes(a, replica("b", 20, ineligible)), Policy{}, Wait, "b", ""},
+		{"consent passes over it", nodes(a, replica("b", 20, ineligible)), Policy{Consent: true}, Promote, "a", ""},
+		{"a dispensable node is ahead", nodes(a, replica("b", 20, ineligible, func(n *Node) { n.Dispensable = true })),
+			Policy{}, Promote, "a", ""},
+		{"the named node wins with consent", nodes(a, b), Policy{Named: "a", Consent: true}, Promote, "a", ""},
+		{"the most advanced rival is reported", nodes(a, replica("c", 30), b), Policy{Named: "a"}, NeedsConsent, "a", "c"},
+		{"an excluded candidate is reported last", nodes(replica("a", 10, excluded, ineligible, func(n *Node) { n.Candidate = true }),
+			replica("b", 10)), Policy{Required: 3}, NeedsConsent, "b", ""},
+		{"an empty node does not replace an excluded one", nodes(replica("a", 0, empty), replica("b", 20, excluded)),
+			Policy{MaxLag: 100}, NeedsConsent, "a", "b"},
+
+		{"enough answers", nodes(a, b), Policy{Required: 2}, Promote, "b", ""},
+		{"too few answers", nodes(b), Policy{Required: 2}, NeedsConsent, "b", ""},
+		{"an asynchronous answer does not count", nodes(replica("a", 10, func(n *Node) { n.Synchronous = false }), b),
+			Policy{Required: 2}, NeedsConsent, "b", ""},
+		{"an inconclusive answer does not count", nodes(replica("a", 10, func(n *Node) { n.Inconclusive = "diverged" }), b),
+			Policy{Required: 2}, NeedsConsent, "b", ""},
+		{"the primary needs no answers", nodes(replica("p", 20, primary)), Policy{Required: 2}, Promote, "p", ""},
+		{"unless it was further before", Evidence{[]Node{replica("p", 20, primary)}, []Position{at(21)}},
+			Policy{Required: 2}, NeedsConsent, "p", ""},
+		{"or an excluded node is ahead of it", nodes(replica("p", 10, primary), replica("b", 20, excluded)),
+			Policy{Required: 2}, NeedsConsent, "p", ""},
+
+		{"catch up from an excluded node", nodes(a, replica("b", 20, excluded)), Policy{Required: 2}, CatchUp, "a", "b"},
+		{"not if it cannot send", nodes(a, replica("b", 20, excluded, disconnected)), Policy{Required: 2}, NeedsConsent, "a", ""},
+		{"not if the candidate cannot fetch", nodes(replica("a", 10, disconnected), replica("b", 20, excluded)),
+			Policy{Required: 2}, NeedsConsent, "a", ""},
+		{"not if answers would still be missing", nodes(a, replica("b", 20, excluded)), Policy{Required: 3}, NeedsConsent, "a", ""},
+
+		{"lag at the limit", nodes(a), Policy{Head: 15, MaxLag: 5}, Promote, "a", ""},
+		{"lag above the limit", nodes(a), Policy{Head: 16, MaxLag: 5}, NeedsConsent, "a", ""},
+		{"lag with consent", nodes(a), Policy{Head: 16, MaxLag: 5, Consent: true}, Promote, "a", ""},
+		{"lag behind an excluded node", nodes(a, replica("b", 20, excluded)), Policy{MaxLag: 5}, NeedsConsent, "a", "b"},
+		{"lag of unacknowledged writes", nodes(a), Policy{Required: 1, Head: 16}, Promote, "a", ""},
+		{"lag of unconfirmed writes", nodes(a), Policy{Required: 1, Unconfirmed: true, Head: 16}, NeedsConsent, "a", ""},
+		{"the primary does not lag behind itself", nodes(replica("p", 10, primary)), Policy{Head: 16}, Promote, "p", ""},
+	} {
+		if v := Decide(tt.evidence, tt.policy); v.Outcome != tt.outcome || v.Node != tt.node || v.Ahead != tt.ahead {
+			t.Errorf("%s: got %+v, want outcome %d for %q with %q ahead", tt.name, v, tt.outcome, tt.node, tt.ahead)
+		}
+	}
+}
+
+// TestDrawbacksInOrder checks that each drawback outweighs all later ones together.
+func TestDrawbacksInOrder(t *testing.T) {
+	drawbacks := []func(*Node){
+		func(n *Node) { n.Order = 0 },
+		func(n *Node) { n.Inactive = true },
+		func(n *Node) { n.Stopped = true },
+		func(n *Node) { n.Unfit = true },
+		func(n *Node) { n.Failed = true },
+		func(n *Node) { n.Unapplied = true },
+		func(n *Node) { n.WrongVersion = true },
+		func(n *Node) { n.Priority = -1 },
+		func(n *Node) { n.Updating = true },
+		func(n *Node) { n.Offset = 0 },
+		func(n *Node) { n.Leader = true },
+	}
+	for i, drawback := range drawbacks {
+		a, b := replica("a", 1<<20, drawback), replica("b", 1<<20, drawbacks[i+1:]...)
+		a.Dispensable, b.Dispensable = true, true
+		if v := Decide(Evidence{Nodes: []Node{a, b}}, Policy{}); v.Node != "b" {
+			t.Errorf("drawback %d: got %+v, want b", i, v)
+		}
+	}
+}
+
+func TestAhead(t *testing.T) {
+	older := Position{HasData: true, History: "older", Offset: 50, Order: 1}
+	unrecorded := Position{HasData: true, History: "unrecorded", Offset: 15}
+	renumbered := at(20)
+	renumbered.Renumbered = true
+	for _, tt := range []struct {
+		name string
+		a, b Position
+		want bool
+	}{
+		{"a higher offset", at(11), at(10), true},
+		{"the same offset", at(10), at(10), false},
+		{"any data", at(0), Position{}, true},
+		{"a newer history", at(10), older, true},
+		{"beyond an unrecorded history", at(20), unrecorded, true},
+		{"short of an unrecorded history", at(10), unrecorded, false},
+		{"offsets that do not compare", renumbered, unrecorded, false},
+	} {
+		if got, reverse := tt.a.Ahead(tt.b), tt.b.Ahead(tt.a); got != tt.want || reverse {
+			t.Errorf("%s: got %v, and %v in reverse; want %v and false", tt.name, got, reverse, tt.want)
+		}
+	}
+}
