@@ -114,16 +114,18 @@ func (e Evidence) judge(c Node, p Policy) Verdict {
 		}
 	}
 	// A primary has all its own writes, as it would after crash recovery without Ferryman.
-	proven := p.Consent || answers >= p.Required || c.Primary && !regressed
+	proven := answers >= p.Required || c.Primary && !regressed
+	// Consent gives up no writes that can still be fetched, unless it names the node.
+	catchUpHelps := p.Consent && p.Named == "" || !p.Consent && answers+passedOver >= p.Required
 	switch {
-	case !proven && answers+passedOver >= p.Required && source.ID != "" && c.Replicates && !c.Excluded:
+	case !proven && catchUpHelps && source.ID != "" && c.Replicates && !c.Excluded:
 		return Verdict{Outcome: CatchUp, Node: c.ID, Ahead: source.ID,
 			Reason: source.Name + " is ahead of " + c.Name + ", but its nodeSettings forbid its promotion"}
 	case c.Ineligible != "":
 		return Verdict{Outcome: Wait, Node: c.ID, Reason: c.Ineligible}
 	case rival.HasData:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: rival.ID, Reason: rival.Name + " is ahead of " + c.Name}
-	case !proven:
+	case !proven && !p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Reason: cmp.Or(doubt, fmt.Sprintf(
 			"other replicas may have acknowledged writes that %s lacks (positions reported: %d, required: %d)",
 			c.Name, answers, p.Required))}

@@ -66,6 +66,8 @@ func TestDecide(t *testing.T) {
 			Policy{Required: 2}, NeedsConsent, "p", ""},
 
 		{"catch up from an excluded node", nodes(a, replica("b", 20, excluded)), Policy{Required: 2}, CatchUp, "a", "b"},
+		{"also with consent", nodes(a, replica("b", 20, excluded)), Policy{Required: 3, Consent: true}, CatchUp, "a", "b"},
+		{"unless it names the node", nodes(a, replica("b", 20, excluded)), Policy{Required: 2, Consent: true, Named: "a"}, Promote, "a", ""},
 		{"not if it cannot send", nodes(a, replica("b", 20, excluded, disconnected)), Policy{Required: 2}, NeedsConsent, "a", ""},
 		{"not if the candidate cannot fetch", nodes(replica("a", 10, disconnected), replica("b", 20, excluded)),
 			Policy{Required: 2}, NeedsConsent, "a", ""},
