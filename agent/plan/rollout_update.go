@@ -104,7 +104,7 @@ func (u nodeUpdate) advance(p *proposal) {
 		u.giveUpOnNode(p)
 	case stranded != "":
 		failPart(c, p, u.r, stranded)
-	case u.r.StalledSince(progress):
+	case u.r.StalledSince(progress) && !u.awaitsPrimary():
 		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, upgrade.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
 		if u.next().Switchover { // the release has not run here, so it is not to blame
@@ -135,6 +135,15 @@ func (u nodeUpdate) advance(p *proposal) {
 			p.add(w)
 		}
 	}
+}
+
+// awaitsPrimary reports whether a replica's update needs a primary that is unreachable, or has been
+// back for less than progressDeadline. The release is not to blame for that delay.
+func (u nodeUpdate) awaitsPrimary() bool {
+	primary, ok := u.c.Node(u.c.State.Primary.Node)
+	v := primary.View
+	return ok && u.Part == model.PartDatabase && !u.n.Primary && needsPrimary(u.next().Op) &&
+		(!v.Reachable || !u.r.StalledSince(facts.Later(v.HealthySince, v.DownSince)))
 }
 
 // giveUpOnNode abandons the update of a node that has been unreachable for too long. The node is
