@@ -3,6 +3,7 @@ package upgrade_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -124,6 +125,18 @@ func TestRoom(t *testing.T) {
 	for range 100 { // the order of a map is random
 		if g := upgrade.Room(two, upgrade.Taken(two), "b1"); !strings.Contains(g.Reason, "node a1 ") {
 			t.Fatalf("got %q, want the first node named", g.Reason)
+		}
+	}
+}
+
+func TestSettled(t *testing.T) {
+	t.Parallel()
+	recent := func(n *upgrade.Node) { n.View.HealthySince = t0 }
+	nodes := []upgrade.Node{replica("n1"), replica("n2", recent)}
+	for limit, want := range map[int]model.NodeID{1: "n2", 2: ""} {
+		policy := model.Policy{MaxUnavailable: limit, MinHealthy: model.Duration(time.Second)}
+		if got, gate := upgrade.Settled(policy, nodes, nodes[0], t0); got != want || gate.Open() != (want == "") {
+			t.Errorf("maxUnavailable %d: waits for %q (%s), want %q", limit, got, gate.Reason, want)
 		}
 	}
 }

@@ -1,0 +1,68 @@
+package plan_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman/agent/plan/internal/disruption"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
+)
+
+// TestBudgetAdmit asks the budget directly, because the rules that use it have gates of their own
+// that would hide its mistakes.
+func TestBudgetAdmit(t *testing.T) {
+	t.Parallel()
+	const repair, update, request = disruption.Repair, disruption.Update, disruption.Request
+	fencing := func(stops bool) *sit {
+		return calm(3).service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = stops }).open(model.OpFence, "n3", nil)
+	}
+	held := calm(3).stopped("n3")
+	held.s.Major = &model.MajorUpgrade{Committed: t0, Nodes: map[model.NodeID]model.MajorStage{"n3": ""}}
+	synchronous := func(nodes, required int) *sit {
+		return calm(nodes).instance("n1", func(in *model.Instance) { in.SyncReplicas = required })
+	}
+	unobservable := func(in *model.Instance) { in.Unobservable = "login refused" }
+	disconnected := func(in *model.Instance) { in.Streaming, in.Healthy = false, false }
+	recovering := running(t).instance("n1", func(in *model.Instance) { in.Healthy, in.Work = false, &model.Work{What: "is starting"} }).
+		view("n1", func(v *model.NodeView) { v.Moved = t0 })
+	singleCopy := running(t)
+	singleCopy.s.Topology.Services = singleCopy.s.Topology.Services[1:]
+	for _, tt := range []struct {
+		name    string
+		in      *sit
+		node    model.NodeID
+		slot    string
+		purpose disruption.Purpose
+		refusal string // empty if the stop is admitted
+	}{
+		{"a fence that shuts down counts", fencing(true), "n2", "db", repair, "maxUnavailable"},
+		{"a fence in place does not", fencing(false), "n2", "db", repair, ""},
+		{"a drain counts", calm(3).open(model.OpDrain, "n3", nil), "n2", "db", repair, "maxUnavailable"},
+		{"an earlier leader's stop counts", calm(3).open(model.OpStop, "n3", nil).neverReported("n3"), "n2", "db", repair, "maxUnavailable"},
+		{"a node that a major upgrade holds counts", held, "n2", "db", update, "maxUnavailable"},
+		{"a switchover uses up a replica", synchronous(2, 1), "n1", "db", request, "commits would block"},
+		{"commits are blocked anyway", synchronous(3, 2).instance("n2", disconnected), "n2", "db", request, ""},
+		{"the replicas are unknown", synchronous(3, 1).instance("n1", unobservable), "n2", "db", request, "cannot be queried"},
+
+		{"a recovery is not interrupted", recovering, "n1", "data", repair, "is starting"},
+		{"the only copy", singleCopy, "n2", "data", update, "the only copy"},
+		{"a group is being added", running(t).open(model.OpAddGroup, "n5", nil), "n6", "sql", update, "being added"},
+	} {
+		gate := disruption.New(facts.New(tt.in.s, tt.in.v, t0)).Admit(tt.node, tt.slot, tt.purpose)
+		if gate.Open() != (tt.refusal == "") || !strings.Contains(gate.Reason, tt.refusal) {
+			t.Errorf("%s: got %q, want %q", tt.name, gate.Reason, tt.refusal)
+		}
+	}
+}
+
+func TestStalledSwitchoverDoesNotBlameTheRelease(t *testing.T) {
+	t.Parallel()
+	x := calm(3).upgrade().runs("n2", "2").runs("n3", "2").carrying(model.PartDatabase, "n1").
+		database(func(pp *model.PartProgress) { pp.Progress = t0.Add(-time.Hour) })
+	update := x.s.Rollout.Passages["n1"]
+	update.Began = t0.Add(-time.Hour)
+	x.s.Rollout.Passages["n1"] = update
+	try(t, []row{{"the primary has not been stopped", x, "part database halted", ""}})
+}
