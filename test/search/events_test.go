@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"ferryman/model"
@@ -36,7 +37,7 @@ func desired(version, value string) event {
 	}
 	e.apply = func(c *cluster) bool {
 		if c.crashes(version) || value == badValue || version == c.rejected {
-			c.excuses |= mayRollBack | mayNeedOperator
+			c.excuses |= mayRollBack | mayHalt | mayNeedOperator | mayFailOver
 		}
 		if c.major {
 			c.excuseMajorChange(version)
@@ -45,9 +46,9 @@ func desired(version, value string) event {
 			c.excuses |= mayQuarantine // older agents apply the rollback that way
 		}
 		if isOneWay(version) {
-			c.excuses |= mayNeedOperator
+			c.excuses |= mayNeedOperator | mayHalt
 		} else if isOneWay(c.state.Accepted.Document.Database.Version) {
-			c.excuses |= mayRollBack | mayQuarantine
+			c.excuses |= mayBlameRelease
 		}
 		c.publish(func(d *model.Document) {
 			var parameters map[string]string
@@ -87,9 +88,6 @@ func commands(lines ...string) (events []event) {
 func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool) (events []event) {
 	for _, n := range nodes {
 		events = append(events, event{fmt.Sprintf(name, names[n]), excuses, func(c *cluster) bool {
-			if !c.required && excuses != 0 {
-				c.excuses |= mayLoseWrites
-			}
 			if c.major {
 				c.excuses |= mayGiveUp
 			}
@@ -102,6 +100,7 @@ func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool)
 // powerOff stops a host for d, or until it is repaired if d is zero.
 func (c *cluster) powerOff(n int, d time.Duration) bool {
 	h := &c.hosts[n]
+	c.disturb(n)
 	if h.off, h.agentDown = true, true; d > 0 {
 		h.returns = c.now.Add(d)
 	}
@@ -112,7 +111,15 @@ func (c *cluster) powerOff(n int, d time.Duration) bool {
 	return true
 }
 
+// stopAgent stops the agent of a host for 30 seconds.
+func (c *cluster) stopAgent(n int) bool {
+	c.disturb(n)
+	c.hosts[n].agentDown, c.hosts[n].returns = true, c.now.Add(30*time.Second)
+	return true
+}
+
 func (c *cluster) crashServers(n int) (crashed bool) {
+	c.disturb(n)
 	for s := range c.on(n) {
 		crashed = crashed || s.running
 		s.crash()
@@ -120,11 +127,57 @@ func (c *cluster) crashServers(n int) (crashed bool) {
 	return crashed
 }
 
-// The excuses that a fault gives. Ferryman cannot tell whether a new release caused it.
+// lag keeps servers from receiving anything for a few seconds, while clients commit some writes.
+func (c *cluster) lag(writes int, servers ...*server) bool {
+	for _, s := range servers {
+		if s.catchesUp = c.now.Add(3 * time.Second); !s.connected {
+			return false
+		}
+	}
+	for range writes {
+		if !c.write(c.primary()) {
+			return false
+		}
+	}
+	return true
+}
+
+// The excuses that a fault gives wherever it strikes. See disturb for those of an updated node.
 const (
-	transient = mayRollBack | mayQuarantine
+	transient = mayFailOver
 	lasting   = transient | mayNeedOperator
 )
+
+// isUpdated reports whether the open rollout has begun to change the databases of node n.
+func (c *cluster) isUpdated(n int) bool {
+	r := c.state.Rollout
+	return r.Open() && (r.Passages[names[n]].Part == model.PartDatabase ||
+		slices.ContainsFunc(r.Part(model.PartDatabase).Carried, func(u model.Carried) bool { return u.Node == names[n] }))
+}
+
+// disturb records a fault of node n. Ferryman cannot tell whether a new release has caused the
+// faults of an updated node, but must not blame it for the first one.
+func (c *cluster) disturb(n int) {
+	if !c.isUpdated(n) {
+		return
+	}
+	if c.excuses&updateDisturbed != 0 {
+		c.excuses |= mayBlameRelease
+	}
+	c.excuses |= updateDisturbed
+}
+
+// blameBrokenHosts excuses the failure of a rollout that has updated a host with a lasting fault,
+// or cannot stage or check its release there.
+func (c *cluster) blameBrokenHosts() {
+	for _, n := range nodes {
+		h := &c.hosts[n]
+		broken := h.agentDown && h.returns.IsZero() || h.failing != "" && c.excuses&mayNeedOperator != 0
+		if broken && (c.isUpdated(n) || h.failing == model.OpStage || h.failing == model.OpPreflight) {
+			c.excuses |= mayBlameRelease
+		}
+	}
+}
 
 var (
 	crashes     = onEachNode("the database on %s crashes", transient, (*cluster).crashServers)
@@ -141,10 +194,20 @@ var (
 		return c.powerOff(n, 30*time.Second)
 	})
 	hostFailures = onEachNode("%s fails", lasting, func(c *cluster, n int) bool { return c.powerOff(n, 0) })
-	agentOutages = onEachNode("the agent on %s is down for 30 s", transient, func(c *cluster, n int) bool {
-		c.hosts[n].agentDown, c.hosts[n].returns = true, c.now.Add(30*time.Second)
+	agentOutages = onEachNode("the agent on %s is down for 30 s", transient, (*cluster).stopAgent)
+	// Failsafe keeps the primary serving, so these excuse no failover.
+	quorumLosses = []event{{"the replicas' agents are down for 30 s", 0, func(c *cluster) bool {
+		for _, n := range nodes {
+			if names[n] != c.state.Primary.Node {
+				c.stopAgent(n)
+			}
+		}
 		return true
-	})
+	}}}
+	laggingReplicas = onEachNode("%s lags by a write", 0, func(c *cluster, n int) bool { return c.lag(1, &c.servers[n-1]) })
+	// Both replicas lag only if replication is asynchronous.
+	laggingPairs     = slices.Concat(pairsLagging(maxLag), pairsLagging(maxLag+1))
+	primaryFailure   = []event{{"the primary fails", lasting, func(c *cluster) bool { return c.powerOff(c.primary().node, 0) }}}
 	laggingFailovers = onEachNode("the primary fails while %s lags", lasting, func(c *cluster, n int) bool {
 		s, p := &c.servers[n-1], c.primary()
 		if p == nil || !s.connected {
@@ -166,11 +229,18 @@ var (
 		c.lead(names[number(c.view.Self)%len(nodes)+1])
 		return true
 	}}}
-	hostsReturn = []event{{"the failed host returns", 0, func(c *cluster) bool {
+	quietPeriod = []event{{"ten minutes pass", 0, func(c *cluster) bool {
+		converged := c.whyNotConverged() == ""
+		c.sleep(10 * time.Minute)
+		return converged
+	}}}
+	windowCloses = []event{{"the maintenance window closes", 0, (*cluster).closeWindow}}
+	hostsReturn  = []event{{"the failed host returns", 0, func(c *cluster) bool {
 		return slices.ContainsFunc(nodes, c.repair)
 	}}}
 
 	stepFailures = onEachNode("the step on %s fails once", 0, func(c *cluster, n int) bool {
+		c.disturb(n)
 		ok := c.failStep(n)
 		c.hosts[n].failing = ""
 		return ok
@@ -184,7 +254,7 @@ var (
 	})
 
 	// manualPromotions are Redis's FAILOVER TO, or a shutdown followed by pg_promote.
-	manualPromotions = onEachNode("%s is promoted by hand", lasting|mayBeDown, func(c *cluster, n int) bool {
+	manualPromotions = onEachNode("%s is promoted by hand", lasting|mayBlameRelease|mayBeDown, func(c *cluster, n int) bool {
 		s, p := &c.servers[n-1], c.primary()
 		if !s.connected || !p.writable {
 			return false
@@ -198,17 +268,15 @@ var (
 	})
 
 	// lateCrashLoop is a bug that appears only after its version has reached the primary.
-	lateCrashLoop = []event{{"the version on n1 begins to crash", lasting | mayBeDown, func(c *cluster) bool {
-		if c.crashing = c.servers[0].launched.Version; !c.required {
-			c.excuses |= mayLoseWrites
-		}
+	lateCrashLoop = []event{{"the version on n1 begins to crash", lasting | mayBlameRelease | mayBeDown, func(c *cluster) bool {
+		c.crashing = c.servers[0].launched.Version
 		return true
 	}}}
-	newFeatureUsed = []event{{"the data begin to need version 2", lasting, func(c *cluster) bool {
+	newFeatureUsed = []event{{"the data begin to need version 2", lasting | mayBlameRelease, func(c *cluster) bool {
 		c.rejected = "1"
 		return c.whyNotConverged() == ""
 	}}}
-	authoritativeResume = []event{{"pause, then resume with the primary as authoritative", lasting, func(c *cluster) bool {
+	authoritativeResume = []event{{"pause, then resume with the primary as authoritative", lasting | mayBlameRelease, func(c *cluster) bool {
 		return c.primary().writable && c.runCommand("pause") == nil &&
 			c.runCommand("resume --authoritative "+string(c.state.Primary.Node)) == nil
 	}}}
@@ -231,10 +299,10 @@ var (
 		return true
 	}}}
 	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
-		c.publish(func(d *model.Document) { d.Agent.RestartGeneration++ })
 		if m := c.state.Major; m != nil && m.Undo != nil { // it still names the version that is undone
-			c.excuses |= mayNeedOperator
+			c.excuses |= mayNeedOperator | mayHalt
 		}
+		c.publish(func(d *model.Document) { d.Agent.RestartGeneration++ })
 		return c.view.Self != ""
 	}}}
 
@@ -243,6 +311,25 @@ var (
 	requests = commands("rollout abort", "rollout undo", "rollout continue", "rollout pause", "restart", "pause",
 		"freeze", "restart n1", "restart n2", "reinit n2", "reinit n3", "switchover n2", "switchover n3")
 )
+
+// pairsLagging returns events that leave one replica some writes behind, and the other one more.
+func pairsLagging(writes int) []event {
+	return onEachNode("both replicas lag by "+strconv.Itoa(writes)+" writes, and %s by another", 0, func(c *cluster, n int) bool {
+		return n > 1 && c.lag(1, &c.servers[n-1]) && c.lag(writes, &c.servers[1], &c.servers[2])
+	})
+}
+
+// closeWindow gives the cluster a maintenance window that has just ended. It opens again after more
+// than the progress deadline. To the planner this is as if time had passed.
+func (c *cluster) closeWindow() bool {
+	const closed = 8 * time.Minute
+	accepted, end := *c.state.Accepted, c.now.Sub(origin).Truncate(time.Second)
+	accepted.Document.Rollout.Windows = []model.Window{{Start: end + closed, End: end}}
+	c.state.Accepted, c.reopens = &accepted, origin.Add(end+closed)
+	return true
+}
+
+func (c *cluster) isOutsideWindow() bool { return c.now.Before(c.reopens) }
 
 // failStep makes the operation that node n is running fail from now on.
 func (c *cluster) failStep(n int) bool {

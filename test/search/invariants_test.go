@@ -3,6 +3,7 @@ package search
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/model"
 )
@@ -20,6 +21,16 @@ func (c *cluster) checkCommit(before *model.State) {
 		}
 	}
 	c.checkReserve(before)
+	c.checkRollout(before)
+	if before.Failover == nil && c.state.Failover != nil && c.excuses&mayFailOver == 0 {
+		c.fail("a failover begins without cause", "%s", c.state.Failover.Why)
+	}
+	if before.Failover != nil && c.state.Primary.Epoch > before.Primary.Epoch {
+		c.checkFailover(before)
+	}
+	if sw := c.state.Switchover; sw != nil && before.Switchover == nil && strings.HasPrefix(sw.By, "failback") {
+		c.checkFailback(sw)
+	}
 	for _, q := range c.state.Quarantined {
 		if c.excuses&mayQuarantine == 0 && !c.crashes(strings.TrimPrefix(q.Key, "db/")) {
 			c.fail("a good release is quarantined", "%s: %s", q.Key, q.Reason)
@@ -27,12 +38,74 @@ func (c *cluster) checkCommit(before *model.State) {
 	}
 }
 
-// checkPreview checks that the leader commits what `ferryman plan` shows. That command prints the
-// planner's decision, from which the leader omits whatever Apply refuses.
-func (c *cluster) checkPreview() {
+// checkRollout checks that a rollback or halt has a cause, and that updates keep to the window.
+func (c *cluster) checkRollout(before *model.State) {
+	was, part := before.Rollout.Part(model.PartDatabase), c.state.Rollout.Part(model.PartDatabase)
+	switch rollsBack := part.Status == model.PartReverting || part.Status == model.PartReverted; {
+	case part.Status == was.Status:
+	case rollsBack && c.excuses&mayRollBack == 0:
+		c.fail("a good rollout is rolled back", "%s", part.Reason)
+	case rollsBack && c.halts && part.Requested.IsZero() && c.format >= model.FormatOperations:
+		c.fail("a rollout is rolled back despite onFailure: halt", "%s", part.Reason)
+	case part.Status == model.PartHalted && c.excuses&mayHalt == 0 &&
+		(c.excuses&mayGiveUp == 0 || !c.state.Major.In(model.MajorFailed)):
+		c.fail("a good rollout is halted", "%s", part.Reason)
+	}
+	if c.isOutsideWindow() && part.Status == model.PartOpen {
+		for id, update := range c.state.Rollout.Passages {
+			if update.Began != before.Rollout.Passages[id].Began {
+				c.fail("a node update begins outside the window", "on %s", id)
+			}
+		}
+	}
+}
+
+// checkFailover checks the choice of a failover, and gives up the writes that it may lose. Consent
+// lifts the limit on the loss, but only a named node may win against a more advanced replica.
+func (c *cluster) checkFailover(before *model.State) {
+	f, winner := before.Failover, c.primary()
+	lost := c.missing(winner)
+	for s := range c.all {
+		h := &c.hosts[s.node]
+		answers := !h.agentDown && h.failing == "" && s.running && s.stage < halted
+		if answers && c.missing(s) < lost && f.To == "" && names[s.node] != f.From && !before.IsSuperseded(names[s.node]) {
+			c.fail("a failover passes over a better copy", "%s is chosen, and %s is ahead", winner.name(), s.name())
+		}
+	}
+	if f.By == "" && c.required {
+		return // checkPromotion allows no loss
+	}
+	// Only the writes that the leader saw on the old primary count toward the limit.
+	seen, _ := c.view.Nodes[f.From].Status.Service("db")
+	if in := seen.Instance; f.By == "" && in.History == before.Primary.History && in.Position > winner.position()+maxLag {
+		c.fail("a failover exceeds maxLagBytes", "%s lacks %d writes", winner.name(), lost)
+	}
+	acked := []rune(c.acked)
+	c.acked = string(acked[:len(acked)-lost])
+}
+
+// checkFailback checks the start of a switchover to the preferred node.
+func (c *cluster) checkFailback(sw *model.Switchover) {
+	switch {
+	case !c.failback || sw.To != names[1]:
+		c.fail("a failback was not asked for", "to %s", sw.To)
+	case c.isOutsideWindow():
+		c.fail("a failback begins outside the window", "to %s", sw.To)
+	case c.now.Sub(c.state.Primary.Since) < 5*time.Minute:
+		c.fail("a failback begins too early", "to %s", sw.To)
+	}
+}
+
+// checkWaits checks that no window delays a rollback, and that the leader commits what `ferryman
+// plan` shows. That command prints the planner's decision, from which the leader omits whatever
+// Apply refuses.
+func (c *cluster) checkWaits() {
 	for _, w := range c.waits {
-		if w.Code == "refused" {
+		switch {
+		case w.Code == "refused":
 			c.fail("plan shows an action that is refused", "%s", w.Reason)
+		case w.Code == "window" && c.state.Rollout.Part(model.PartDatabase).Status == model.PartReverting:
+			c.fail("a rollback waits for the window", "%s", w.Reason)
 		}
 	}
 }
@@ -103,6 +176,8 @@ func (c *cluster) whyNotConverged() string {
 		return "the primary is not writable"
 	case !c.roles && !c.manual && (s.Primary.Lease == nil || !s.Primary.Lease.Enforced):
 		return "automatic failover is not active"
+	case c.failback && s.Primary.Node != names[1]:
+		return "the preferred node is not the primary"
 	case c.major && c.whyMajorUnfinished() != "":
 		return c.whyMajorUnfinished()
 	}
@@ -110,6 +185,8 @@ func (c *cluster) whyNotConverged() string {
 		switch goal := part.Goal().Target; {
 		case c.hosts[sv.node].agentDown:
 			return "a host is unreachable"
+		case c.lags(sv):
+			return "a server lags"
 		case sv.stage == reserve:
 		case !sv.serves() || sv.drained || !c.roles && sv != c.primary() && names[sv.source] != s.Primary.Node:
 			return "a server is out of service"
@@ -125,12 +202,8 @@ func (c *cluster) whyNotConverged() string {
 	return ""
 }
 
-// checkConverged checks that a rollback had a cause.
+// checkConverged checks that an undo was completed, or given up for a cause.
 func (c *cluster) checkConverged() {
-	part := c.state.Rollout.Part(model.PartDatabase)
-	if part.Status == model.PartReverted && c.excuses&mayRollBack == 0 {
-		c.fail("a good rollout is rolled back", "%s", part.Reason)
-	}
 	if m := c.state.Major; m != nil && m.Undo != nil && !m.In(model.MajorUndone) && c.excuses&mayGiveUp == 0 {
 		c.fail("an undo is given up without cause", "%s", m.Reason)
 	}
@@ -165,7 +238,7 @@ func (c *cluster) checkStalled() {
 	}
 }
 
-// couldTakeOver reports whether s is intact and is known to have the primary's writes. With roles
+// couldTakeOver reports whether s is intact and has the writes that must be kept. With roles
 // it must be the management server, without which no other can start, and a working host must have
 // a copy of the data.
 func (c *cluster) couldTakeOver(s *server) bool {
@@ -173,5 +246,5 @@ func (c *cluster) couldTakeOver(s *server) bool {
 	hasCopy := func(o *server) bool { return o.initialised && !c.hosts[o.node].agentDown }
 	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) && s.stage < halted && s.major == c.currentMajor() &&
 		(!c.roles || s.slot == "mgm" && c.hasDataServer(hasCopy)) &&
-		strings.HasPrefix(s.writes, c.acked) && (history == "" || s.history == history)
+		(c.missing(s) == 0 || !c.required && !c.major && c.missing(s) <= maxLag) && (history == "" || s.history == history)
 }

@@ -63,8 +63,8 @@ func (c *cluster) key() key {
 func (c *cluster) hashHosts(h *hasher) {
 	p := &c.state.Primary
 	h.text(c.crashing, c.rejected)
-	h.small(int(c.excuses))
-	h.flags(c.view.Self == "", c.view.Self == p.Node)
+	h.small(int(c.excuses), int(c.excuses>>8))
+	h.flags(c.view.Self == "", c.view.Self == p.Node, c.isOutsideWindow(), c.expired && c.view.Self == "")
 	for _, n := range nodes {
 		host := &c.hosts[n]
 		h.flags(host.off, host.agentDown, host.returns.IsZero(), c.view.Nodes[names[n]].Known)
@@ -73,10 +73,10 @@ func (c *cluster) hashHosts(h *hasher) {
 	}
 	for s := range c.all {
 		h.targets(s.selected, s.launched)
-		h.small(s.source, s.sync.Replicas)
+		h.small(s.source, s.sync.Replicas, min((c.missing(s)+maxLag-1)/maxLag, 2)) // none, within maxLag, or more
 		h.flags(s.running, s.crashed, s.starts > 0, s.connected, s.streamedFrom > 0, s.drained, s.initialised, s.converted, s.promoted,
 			s.writable, s.fenced, s.diverged, s.epoch == p.Epoch, s.history == p.History, s.history == p.Before,
-			strings.HasPrefix(s.writes, c.acked), strings.HasPrefix(c.acked, s.writes))
+			c.lags(s), strings.HasPrefix(c.acked, s.writes))
 	}
 }
 

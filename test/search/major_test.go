@@ -159,11 +159,11 @@ func (c *cluster) runOnReserve(op model.Op, s, from *server, args *model.Args, r
 	return nil
 }
 
-// feedReserve lets a running reserve catch up with p. At all other times it lags, so that an undo
-// which does not wait for it loses a write.
+// feedReserve lets a running reserve catch up with p, unless an event has made it lag. At all other
+// times it is behind, so that an undo which does not wait for it loses a write.
 func (c *cluster) feedReserve(p *server) {
 	for s := range c.all {
-		if s.stage == reserve && s.running && strings.HasPrefix(p.writes, s.writes) {
+		if s.stage == reserve && s.running && !c.lags(s) && strings.HasPrefix(p.writes, s.writes) {
 			s.writes = p.writes
 		}
 	}
@@ -244,7 +244,7 @@ func (c *cluster) whyMajorUnfinished() string {
 func (c *cluster) excuseMajorChange(version string) {
 	// The version may need an approval, or the end of a reserve, or be older than the data by then.
 	if c.majorPolicy.Approve != majorOf(version) || c.state.Major.In(model.MajorUndoing, model.MajorUndone, model.MajorChecking) {
-		c.excuses |= mayNeedOperator
+		c.excuses |= mayNeedOperator | mayHalt
 	}
 	if c.crashes(version) {
 		c.excuses |= mayBeDown | mayGiveUp
@@ -260,7 +260,14 @@ var (
 	undos        = commands("rollout undo --major", "rollout undo --major --accept-data-loss")
 	majorEnds    = append(commands("rollout release-reserve"), undos...)
 	majorChanges = append(publish(oldMajor, "15.2", newMajor, "17.2", "18.1"), agentRestart...)
-	largeObject  = []event{{"a change cannot be published", mayGiveUp, func(c *cluster) bool {
+	reserveLags  = []event{{"the reserve lags for 30 s", mayGiveUp, func(c *cluster) bool {
+		i := slices.IndexFunc(c.servers[:], func(s server) bool { return s.stage == reserve })
+		if i >= 0 {
+			c.servers[i].catchesUp = c.now.Add(30 * time.Second)
+		}
+		return i >= 0
+	}}}
+	largeObject = []event{{"a change cannot be published", mayGiveUp, func(c *cluster) bool {
 		c.unpublished = true
 		return c.primary().writable && c.primary().major == majorOf(newMajor)
 	}}}

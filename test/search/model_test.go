@@ -33,8 +33,14 @@ type setup struct {
 	roles        bool // the engine has a topology instead of a primary
 	major        bool // a higher major version needs a major upgrade
 	majorPolicy  model.MajorPolicy
+	halts        bool // onFailure is halt
+	witness      bool // n3 only votes
+	prefersFirst bool // n1 has a higher failoverPriority
+	failback     bool
 
-	bug func(*cluster, *state.Command) // alters each decision, to test the checks
+	// These plant bugs, to test the checks.
+	bug     func(*cluster, *state.Command)      // alters each decision
+	mislead func(*model.State, []model.Outcome) // alters what the planner is given
 }
 
 // A cluster is one state of the search. The maps and slices in it are replaced and never modified,
@@ -50,6 +56,8 @@ type cluster struct {
 
 	granted time.Time // when the lease was last renewed
 	steady  time.Time // when its length last changed
+	expired bool      // the primary has lost its lease
+	reopens time.Time // when the maintenance window opens again
 	acked   string    // the acknowledged writes, one rune each
 	serial  int       // makes writes and histories unique
 
@@ -69,12 +77,20 @@ type excuse int
 
 const (
 	mayRollBack excuse = 1 << iota
-	mayNeedOperator
-	mayLoseWrites
+	mayHalt
 	mayQuarantine
+	mayNeedOperator
+	mayFailOver
+	mayLoseWrites // other than by a failover, which checkFailover judges
 	mayBeDown
-	mayGiveUp // a major upgrade or its undo
+	mayGiveUp       // a major upgrade or its undo
+	updateDisturbed // once, which excuses nothing yet
+
+	mayBlameRelease = mayRollBack | mayHalt | mayQuarantine
 )
+
+// maxLag is maxLagBytes. Each write is one byte long.
+const maxLag = 2
 
 // A host is a machine with its agent.
 type host struct {
@@ -110,10 +126,20 @@ func newCluster(s setup) cluster {
 	if s.manual || s.roles {
 		doc.Database.Failover.Mode = model.FailoverManual
 	}
+	doc.Database.Failover.MaxLagBytes, doc.Database.Failover.Failback = maxLag, s.failback
 	if s.required {
 		doc.Database.Durability = model.DurabilityRequired
 	}
-	for i, n := range nodes {
+	if s.halts {
+		doc.Rollout.OnFailure = model.FailureHalt
+	}
+	if s.prefersFirst {
+		doc.NodeSettings = map[string]model.NodeSettings{"n1": {FailoverPriority: 1}}
+	}
+	if s.witness {
+		doc.Nodes--
+	}
+	for i, n := range nodes[:doc.Nodes] {
 		c.servers[i] = server{node: n, slot: "db"}
 	}
 	if s.roles {
@@ -125,6 +151,7 @@ func newCluster(s setup) cluster {
 		for sv := range c.on(n) {
 			m.Services = append(m.Services, sv.service())
 		}
+		m.Witness = s.witness && len(m.Services) == 0
 		cmd := state.Command{Join: &m}
 		if n == 1 {
 			cmd = state.Command{Bootstrap: &state.Bootstrap{Cluster: "search-1", Format: s.format, Member: m}}
@@ -192,16 +219,29 @@ func (c *cluster) react(outcomes ...model.Outcome) {
 		return
 	}
 	c.observe()
-	cmd, decision := reconcile.Batch(c.state, c.view, outcomes, c.now)
+	c.blameBrokenHosts()
+	known := c.state
+	if c.mislead != nil && c.began != origin {
+		known = c.misled(outcomes)
+	}
+	cmd, decision := reconcile.Batch(known, c.view, outcomes, c.now)
 	if c.waits = decision.Waits; c.bug != nil && c.began != origin {
 		c.bug(c, &cmd)
 	}
-	if c.checkPreview(); !cmd.Empty() {
+	if c.checkWaits(); !cmd.Empty() {
 		c.mustCommit(cmd)
 	}
 	for _, n := range nodes {
 		c.hosts[n].late = false
 	}
+}
+
+// misled returns the state as a planner with the planted bug sees it.
+func (c *cluster) misled(outcomes []model.Outcome) model.State {
+	s, accepted := c.state, *c.state.Accepted
+	s.Accepted, s.Members = &accepted, maps.Clone(s.Members)
+	c.mislead(&s, outcomes)
+	return s
 }
 
 // elect keeps a leader for as long as a majority of the voters is up.
@@ -231,17 +271,6 @@ func (c *cluster) lead(id model.NodeID) {
 			MaxVoters: model.DefaultMaxVoters, DeadAfter: model.DefaultDeadAfter,
 			ProvisionTimeout: model.DefaultProvisionTimeout,
 		},
-	}
-}
-
-// renewLease models a perfect guard. The random simulation covers clocks and delayed grants.
-func (c *cluster) renewLease() {
-	p := c.state.Primary
-	switch {
-	case p.Lease == nil, c.view.Self != "" && !c.hosts[number(p.Node)].agentDown && c.state.Failover == nil:
-		c.granted = c.now
-	case c.now.Sub(c.granted) >= p.Lease.Length.Std() && c.primary().writable:
-		c.fence(c.primary(), p.Epoch)
 	}
 }
 

@@ -112,11 +112,12 @@ func (c *cluster) runCommand(line string) error {
 	}
 	if r.Dead {
 		c.primary().stop() // the operator makes sure of it
+		c.excuses |= mayFailOver
 		if c.major {
 			c.excuses |= mayGiveUp
 		}
 	}
-	if r.Dead || r.AcceptLoss || r.Resume.Authoritative || r.Kind == model.RequestFailover && r.Node != "" {
+	if r.AcceptLoss || r.Resume.Authoritative {
 		c.excuses |= mayLoseWrites
 	}
 	return c.commit(state.Command{Request: &r})

@@ -33,9 +33,96 @@ func TestSearchFindsPlantedBugs(t *testing.T) {
 		{"plan shows an action that is refused", waitFor("refused"), commands("freeze")},
 		{"the named remedies do not help", advise("run `ferryman rollout pause`"), commands("freeze")},
 	} {
-		x := explore(setup{format: state.Format, bug: tt.bug}, [][]event{tt.events})
-		if !slices.ContainsFunc(x.failures, func(c *cluster) bool { return strings.Contains(c.failure.kind, tt.want) }) {
-			t.Errorf("got failures %v, want %q", x.counts, tt.want)
+		requireFailure(t, tt.want, setup{bug: tt.bug}, tt.events)
+	}
+}
+
+// TestSearchFindsWrongDecisions shows that each check of a decision can fail.
+func TestSearchFindsWrongDecisions(t *testing.T) {
+	// These replace the planner's command.
+	when := func(condition func(*cluster) bool, move model.Transition) setup {
+		return setup{bug: func(c *cluster, cmd *state.Command) {
+			if condition(c) {
+				cmd.Moves, cmd.Steps = []model.Transition{move}, nil
+			}
+		}}
+	}
+	failsPart := func(condition func(*cluster) bool, status model.PartStatus) setup {
+		return when(func(c *cluster) bool {
+			return c.state.Rollout.Part(model.PartDatabase).Status == model.PartOpen && condition(c)
+		}, model.Transition{Kind: model.MovePart, Part: model.PartDatabase, Status: status})
+	}
+	otherHostDown := func(c *cluster) bool { return c.hosts[3].off && !c.isUpdated(3) }
+	updatedCrashed := func(c *cluster) bool { return c.servers[1].crashed && c.isUpdated(2) }
+	newLeader := func(c *cluster) bool { return c.view.Since.Equal(c.now) && c.state.Failover == nil }
+	takesOtherReplica := setup{manual: true, bug: func(c *cluster, cmd *state.Command) {
+		for i, move := range cmd.Moves {
+			if move.Kind == model.MovePrimary {
+				cmd.Moves[i].Node, cmd.Moves, cmd.Steps = names[2+3-number(move.Node)], cmd.Moves[:i+1], nil
+				return
+			}
 		}
+	}}
+	delaysRollback := setup{bug: func(c *cluster, _ *state.Command) { c.waits = append(c.waits, model.Wait{Code: "window"}) }}
+
+	// These hide something from the planner.
+	misreads := func(engine string, edit func(*model.Document)) setup {
+		s := engines[engine]
+		s.mislead = func(known *model.State, _ []model.Outcome) { edit(&known.Accepted.Document) }
+		return s
+	}
+	noWindows := func(d *model.Document) { d.Rollout.Windows = nil }
+	misjudges := func(engine string, witness bool) setup {
+		s := engines[engine]
+		s.mislead = func(known *model.State, _ []model.Outcome) {
+			m := known.Members["n3"]
+			m.Witness, m.Services = witness, known.Members["n2"].Services
+			known.Members["n3"] = m
+		}
+		return s
+	}
+	hasty := engines["failback"]
+	hasty.bug = when(func(c *cluster) bool { return c.state.Switchover == nil && c.state.Primary.Node == "n2" },
+		model.Transition{Kind: model.MoveBeginSwitchover, Node: "n1", By: "failback"}).bug
+	ignoresLosses := engines["reserve"]
+	ignoresLosses.mislead = func(_ *model.State, outcomes []model.Outcome) {
+		for _, o := range outcomes {
+			if o.Result.Major != nil {
+				o.Result.Major.Losses = nil
+			}
+		}
+	}
+
+	upgrade, switchover := publish("2"), commands("switchover n2")
+	requireFailure(t, "a good rollout is rolled back", failsPart(otherHostDown, model.PartReverting), upgrade, hostFailures[2:])
+	requireFailure(t, "a good rollout is halted", failsPart(otherHostDown, model.PartHalted), upgrade, hostFailures[2:])
+	requireFailure(t, "a good rollout is halted", failsPart(updatedCrashed, model.PartHalted), upgrade, crashes[1:2])
+	requireFailure(t, "despite onFailure: halt", misreads("halt", func(d *model.Document) { d.Rollout.OnFailure = "" }), publish("crash"))
+	requireFailure(t, "update begins outside the window", misreads("redis", noWindows), windowCloses, upgrade)
+	requireFailure(t, "a rollback waits for the window", delaysRollback, publish("crash"))
+
+	requireFailure(t, "a failover begins without cause", when(newLeader, model.Transition{Kind: model.MoveBeginFailover}), quorumLosses)
+	requireFailure(t, "passes over a better copy", takesOtherReplica, laggingReplicas, commands("failover --primary-is-dead"))
+	requireFailure(t, "exceeds maxLagBytes", misreads("redis", func(d *model.Document) { d.Database.Failover.MaxLagBytes++ }),
+		laggingPairs, primaryFailure)
+	requireFailure(t, "acknowledged writes are lost", ignoresLosses, majorUpgrade, onceReversible(undos[:1]), reserveLags)
+
+	requireFailure(t, "a failback was not asked for", misreads("preferred", func(d *model.Document) { d.Database.Failover.Failback = true }),
+		switchover, quietPeriod)
+	requireFailure(t, "an operator is needed without cause", misreads("failback", func(d *model.Document) { d.Database.Failover.Failback = false }), switchover)
+	requireFailure(t, "failback begins outside the window", misreads("failback", noWindows), switchover, windowCloses)
+	requireFailure(t, "failback begins too early", hasty, switchover)
+
+	requireFailure(t, "an outage does not escalate", misjudges("witness-sync", false), primaryFailure)
+	requireFailure(t, "although all replicas confirm", misjudges("witness", false), hostFailures[2:], agentOutages[1:2])
+	requireFailure(t, "while a replica is silent", misjudges("redis", true), hostFailures[2:], agentOutages[1:2])
+}
+
+func requireFailure(t *testing.T, want string, s setup, events ...[]event) {
+	t.Helper()
+	s.format = state.Format
+	x := explore(s, events)
+	if !slices.ContainsFunc(x.failures, func(c *cluster) bool { return strings.Contains(c.failure.kind, want) }) {
+		t.Errorf("got failures %v, want %q", x.counts, want)
 	}
 }

@@ -41,6 +41,12 @@ var engines = map[string]setup{
 	"unlogged": {fenceStops: true, unreplicated: true},
 	"roles":    {roles: true},
 
+	"halt":         {fenceStops: true, required: true, halts: true},
+	"witness":      {witness: true},
+	"witness-sync": {fenceStops: true, required: true, witness: true},
+	"preferred":    {prefersFirst: true},
+	"failback":     {prefersFirst: true, failback: true},
+
 	"reserve":    {fenceStops: true, required: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17}},
 	"no-reserve": {fenceStops: true, required: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17, NoReserve: true}},
 	"unapproved": {fenceStops: true, required: true, major: true},
@@ -54,6 +60,7 @@ func scenarios() []scenario {
 		redis     = []string{"redis"}
 		automatic = []string{"postgres", "redis"}
 		all       = []string{"postgres", "redis", "manual", "roles"}
+		witnesses = []string{"witness", "witness-sync"}
 
 		upgrade      = publish("2")
 		oneWay       = publish("oneway", "oneway-crash")
@@ -63,6 +70,8 @@ func scenarios() []scenario {
 		rollBack     = commands("rollout abort", "rollout undo")
 		operations   = slices.Concat(requests, upgrade, agentRestart)
 		outages      = slices.Concat(crashes, hostFailures)
+		lags         = slices.Concat(laggingReplicas, laggingPairs)
+		consent      = commands("failover --primary-is-dead")
 
 		withReserve = []string{"reserve"}
 		approved    = []string{"reserve", "no-reserve"}
@@ -70,12 +79,21 @@ func scenarios() []scenario {
 		reserves    = []string{"reserve", "async", "by-hand"}
 		undo        = onceReversible(undos[:1])
 		release     = onceReversible(commands("rollout release-reserve"))
-		majorAsks   = slices.Concat(requests, majorEnds, commands("failover --primary-is-dead"))
+		majorAsks   = slices.Concat(requests, majorEnds, consent)
 	)
 	then := func(sets ...[]event) [][]event { return sets }
 	return []scenario{
-		{"change", quick, append(all, "unlogged"), then(changes)},
-		{"fault", quick, all, then(faults)},
+		{"change", quick, slices.Concat(all, witnesses, []string{"unlogged", "halt"}), then(changes)},
+		{"fault", quick, slices.Concat(all, witnesses), then(faults)},
+		{"upgrade-glitch", quick, postgres, then(upgrade, slices.Concat(crashes, stepFailures))},
+		{"upgrade-outage", quick, []string{"redis", "manual"}, then(upgrade, hostFailures)},
+		{"lag-operation", quick, automatic, then(laggingReplicas, slices.Concat(upgrade, commands("switchover n2")))},
+		{"lag-failover", quick, []string{"postgres", "redis", "manual"}, then(lags, slices.Concat(primaryFailure, consent))},
+		{"window", quick, redis, then(publish("2", "crash"), windowCloses)},
+		{"failback", quick, []string{"preferred", "failback"}, then(append(commands("switchover n2"), reboots[0]), quietPeriod)},
+		{"failback-window", quick, []string{"failback"}, then(commands("switchover n2"), windowCloses)},
+		{"failsafe", quick, slices.Concat(automatic, witnesses), then(quorumLosses)},
+		{"failsafe-reboot", quick, []string{"redis", "witness"}, then(reboots, agentOutages)},
 		{"upgrade-rollback", quick, automatic, then(upgrade, rollBack)},
 		{"rejected-undo", quick, postgres, then(upgrade, newFeatureUsed, append(publish("1"), rollBack...))},
 		{"oneway-rollback", quick, redis, then(oneWay, append(publish("1"), rollBack...))},
@@ -84,6 +102,7 @@ func scenarios() []scenario {
 		{"major-approval", quick, []string{"unapproved"}, then(majorUpgrade, approval)},
 		{"major-end", quick, withReserve, then(majorUpgrade, onceReversible(majorEnds))},
 		{"major-incomplete", quick, withReserve, then(majorUpgrade, onceReversible(largeObject), undos)},
+		{"undo-lag", quick, withReserve, then(majorUpgrade, undo, reserveLags)},
 		{"major-abort", quick, withReserve, then(majorUpgrade, commands("rollout abort"))},
 
 		{"upgrade-fault", core, all, then(upgrade, faults)},
@@ -163,7 +182,7 @@ func TestSearch(t *testing.T) {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
 			oldest := uint32(model.FormatControls)
-			if s.major {
+			if s.major || s.failback {
 				oldest = model.FormatOperations
 			}
 			for s.format = state.Format; s.format >= oldest && bound <= *searchBound; s.format-- {

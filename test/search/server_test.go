@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"ferryman/model"
@@ -52,6 +53,7 @@ type server struct {
 	connected          bool // to the primary or, with roles, to the rest of the database
 	streamedFrom       int  // the node to which this process was last connected
 	drained            bool
+	catchesUp          time.Time // until then it stays connected but receives nothing
 
 	data
 	conversion
@@ -193,7 +195,7 @@ func (c *cluster) replicate() {
 		from := &c.servers[s.source-1]
 		s.connected = from.running && from.initialised && from.readableBy(s.launched.Version) &&
 			from.major == s.major && from.stage != reserve && strings.HasPrefix(from.writes, s.writes)
-		if s.connected {
+		if s.connected && !c.lags(s) {
 			s.writes, s.history, s.author, s.streamedFrom = from.writes, from.history, from.author, s.source
 		}
 	}
@@ -204,18 +206,30 @@ func (c *cluster) replicate() {
 
 // write commits on p and its connected replicas, and reports whether that was possible.
 func (c *cluster) write(p *server) bool {
-	if !p.writable || c.required && len(c.replicasOf(p)) == 0 {
+	receives := func(s server) bool { return s.connected && s.source == p.node && !c.lags(&s) }
+	if !p.writable || c.required && !slices.ContainsFunc(c.servers[:], receives) {
 		return false
 	}
 	c.serial++
 	p.writes += string(rune(c.serial))
 	p.written, c.acked = true, p.writes
 	for s := range c.all {
-		if s.connected && s.source == p.node {
+		if receives(*s) {
 			s.writes = p.writes
 		}
 	}
 	return true
+}
+
+func (c *cluster) lags(s *server) bool { return c.now.Before(s.catchesUp) }
+
+// missing returns how many acknowledged writes s lacks.
+func (c *cluster) missing(s *server) int {
+	lacked := c.acked
+	for _, write := range s.writes {
+		lacked = strings.TrimPrefix(lacked, string(write))
+	}
+	return utf8.RuneCountInString(lacked)
 }
 
 // isWaiting reports whether st is a verify that can neither succeed nor fail yet.
