@@ -29,6 +29,10 @@ const (
 	neverEnds          bug = "a node update never ends"
 	silence            bug = "the planner reports no waits"
 
+	blamesAnyNode   bug = "a rollout is rolled back because a node that it has not updated is down"
+	consentTakesAny bug = "a failover with consent promotes the least advanced replica"
+	ignoresMaxLag   bug = "a failover ignores maxLagBytes"
+
 	noBarrier          bug = "a deposed leader grants the lease"
 	countsFromAnswer   bug = "the holder counts the lease from the reply instead of the request"
 	noWait             bug = "a new leader does not wait for earlier grants to expire"
@@ -133,6 +137,9 @@ func (w *world) buggyPlan(s model.State, v model.View, now time.Time) (d model.D
 	case w.plant == ignoresDelay && s.Accepted != nil:
 		accepted := *s.Accepted
 		accepted.Document.NodeSettings, s.Accepted = nil, &accepted
+	case w.plant == ignoresMaxLag && s.Accepted != nil:
+		accepted := *s.Accepted
+		accepted.Document.Database.Failover.MaxLagBytes, s.Accepted = 1<<20, &accepted
 	case w.plant == ignoresRejectedWrites:
 		v = changed(v, func(in *model.Instance) { in.Refuses = "" })
 	case w.plant == freeFence:
@@ -191,6 +198,17 @@ func (w *world) buggyPlan(s model.State, v model.View, now time.Time) (d model.D
 	case fencesWithoutCandidate:
 		if slices.ContainsFunc(d.Waits, func(x model.Wait) bool { return x.Code == "no-candidate" }) {
 			d.Moves = []model.Transition{{Kind: model.MoveBeginFailover, Node: s.Primary.Node}}
+		}
+	case blamesAnyNode:
+		down := slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.alive })
+		if down && s.Rollout.Part(model.PartDatabase).Status == model.PartOpen {
+			d.Moves = []model.Transition{{Kind: model.MovePart, Part: model.PartDatabase, Status: model.PartReverting}}
+		}
+	case consentTakesAny:
+		for i, survey := 0, s.Survey(); i < len(d.Moves); i++ {
+			if d.Moves[i].Kind == model.MovePrimary && len(survey) > 0 {
+				d.Moves[i].Node = survey[len(survey)-1].Node
+			}
 		}
 	case neverForces:
 		d.Steps = slices.DeleteFunc(d.Steps, func(st model.Step) bool { return st.Args.Force })

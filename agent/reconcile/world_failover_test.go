@@ -148,8 +148,9 @@ func (w *world) checkFailoverCause() {
 	}
 }
 
-// checkFailoverLoss checks I2 for a failover. Without consent, it may lose no synchronously
-// acknowledged write, and otherwise at most maxLagBytes of the writes that the leader saw.
+// checkFailoverLoss checks I2 for a failover. Unless an operator names a node, it must choose the
+// best reachable copy. Without consent, it may lose no synchronously acknowledged write, and
+// otherwise at most maxLagBytes of the writes that the leader saw.
 func (w *world) checkFailoverLoss(before model.State) {
 	f, p := before.Failover, before.Primary
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
@@ -165,6 +166,13 @@ func (w *world) checkFailoverLoss(before model.State) {
 	w.log("%s replaces %s without %d acknowledged writes", to.name, from.name, len(lost))
 	if !consent && w.disks && (!to.alive || !to.db.running) {
 		return // it failed after it answered; checkWritable checks whoever accepts writes next
+	}
+	restored := before.Restore.Open() && w.state.Restore.Phase != before.Restore.Phase
+	if f.To == "" && !restored {
+		w.checkBestCopy(to, from, w.decided, ruledOut(w.state), "replaces "+from.name)
+	}
+	if !consent && p.SyncReplicas == 0 && to != from && !restored {
+		w.checkLag(to, p.History)
 	}
 	if !consent && (w.disks || w.namedSync && p.SyncReplicas == 0) {
 		w.excuseLoss(to, from, w.decided, ruledOut(w.state), "replaces "+from.name)
@@ -195,6 +203,15 @@ func (w *world) checkFailoverLoss(before model.State) {
 	unseen := max(0, max(from.db.had, len(from.db.log))-int(svc.Instance.Position))
 	if len(lost) > limit+unseen {
 		w.violated("I2", "%s lacks %d acknowledged writes, maxLagBytes is %d, and %d were not seen", to.name, len(lost), limit, unseen)
+	}
+}
+
+// checkLag checks that the new primary is within maxLagBytes of where the leader saw the old one.
+// This holds even if the old primary has since lost those writes.
+func (w *world) checkLag(to *simNode, history string) {
+	seen, limit := w.judged.Instance, w.state.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
+	if lag := int(seen.Position) - len(to.db.log); seen.History == history && lag > int(limit) {
+		w.violated("I2", "%s is %d writes behind the old primary, and maxLagBytes is %d", to.name, lag, limit)
 	}
 }
 

@@ -326,6 +326,7 @@ func (w *world) kill(n *simNode, epoch uint64) {
 
 // killDatabase crashes the database process.
 func (w *world) killDatabase(n *simNode) {
+	w.noteTrouble(n)
 	n.db.had = max(n.db.had, len(n.db.log))
 	w.loseUnsaved(n)
 	n.db.lost = n.db.lost || w.volatile && n.db.running && w.hasOtherCopy(n)

@@ -53,15 +53,28 @@ func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []mo
 			w.violated("I2", "durability is required, but %s %s without %d acknowledged writes that %s has",
 				to.name, what, kept, o.name)
 		}
+	}
+	w.checkBestCopy(to, failed, decided, ruledOut, what)
+	w.counts["writes lost with their disks"] += len(lost)
+	w.log("%s %s without %d acknowledged writes, which is excused", to.name, what, len(lost))
+	w.acked = missing(w.acked, lost)
+}
+
+// checkBestCopy checks that no member other than the failed primary could have reported
+// acknowledged writes that to lacks, when the decision was made.
+func (w *world) checkBestCopy(to, failed *simNode, decided time.Time, ruledOut []model.NodeID, what string) {
+	lost := missing(w.acked, to.db.log)
+	for _, o := range w.nodes {
+		_, member := w.state.Members[o.id]
+		if !member || o == failed || o.gone || w.state.IsSuperseded(o.id) || slices.Contains(ruledOut, o.id) {
+			continue
+		}
 		available := !o.db.visibleSince.IsZero() && decided.Sub(o.db.visibleSince) >= 4*time.Second && w.reportsPosition(o)
-		if kept := countHeld(lost, o.db.log); kept > 0 && available && o != failed && !slices.Contains(ruledOut, o.id) {
+		if kept := countHeld(lost, o.db.log); kept > 0 && available {
 			w.violated("I2", "%s %s without %d acknowledged writes that the reachable node %s has",
 				to.name, what, kept, o.name)
 		}
 	}
-	w.counts["writes lost with their disks"] += len(lost)
-	w.log("%s %s without %d acknowledged writes, which is excused", to.name, what, len(lost))
-	w.acked = missing(w.acked, lost)
 }
 
 // countHeld returns how many of the writes are in log.

@@ -19,6 +19,8 @@ type simNode struct {
 	agent     bool      // the agent runs
 	cut       bool      // no network
 	cutAt     time.Time // when a random fault last took the network away
+	troubled  time.Time // when a fault last affected it
+	updated   time.Time // when the current rollout began to update its database
 	bootID    int
 	wakes     time.Time // when a stopped agent or host comes back; zero: never
 	gone      bool      // permanently removed
@@ -177,6 +179,7 @@ func (w *world) finish(n *simNode) {
 			result, fail, wait = w.effect(n, r.step)
 		} else {
 			w.counts["failed steps"]++
+			w.noteTrouble(n)
 		}
 		if wait {
 			if r.step.Deadline.Std() > 0 && w.now.Sub(w.lastProgress(n, r.step)) > r.step.Deadline.Std() {

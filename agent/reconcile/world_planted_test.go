@@ -47,6 +47,9 @@ var plantedBugs = []plantedBug{
 	{staleLeaseView, "I1", kindReplicas, isAutomatic, (*world).renewDuringSlowCommit},
 	{staleSurvey, "I2", kindReplicas, isSynchronous, (*world).writeDuringFailover},
 	{tooFewAnswers, "I2", kindReplicas, isSynchronous, (*world).failOverBesideStalled},
+	{blamesAnyNode, "blame", kindReplicas, isManual, (*world).upgradeBesideLostReplica},
+	{consentTakesAny, "I2", kindReplicas, isAutomatic, (*world).consentBesideStalled},
+	{ignoresMaxLag, "I2", kindReplicas, hasDisksAndLagLimit, (*world).failOverToStalled},
 	{skipsComparison, "I2", kindReplicas, losesUnsavedWrites, (*world).revertPrimary},
 	{loadingIsHung, "I9", kindReplicas, isAutomatic, (*world).loadSlowly},
 	{ignoresRejectedWrites, "I8", kindReplicas, isAutomatic, (*world).fillPrimaryDisk},
@@ -75,6 +78,10 @@ func isSynchronous(w *world) bool      { return isAutomatic(w) && w.sync > 0 }
 func hasSynchronousSet(w *world) bool  { return isAutomatic(w) && w.namedSync }
 func hasShortLease(w *world) bool      { return isAutomatic(w) && w.ttl() <= 2*time.Second }
 func losesUnsavedWrites(w *world) bool { return !w.auto && w.disks }
+
+func hasDisksAndLagLimit(w *world) bool {
+	return w.auto && w.disks && w.sync == 0 && w.policy.MaxLagBytes < 10
+}
 
 // TestWorldFindsPlantedBugs shows that each checker detects the bugs that it exists for.
 func TestWorldFindsPlantedBugs(t *testing.T) {
@@ -316,6 +323,25 @@ func (w *world) failOverBesideStalled() {
 	w.replicas()[0].db.stalled = true
 	w.runFor(3 * time.Second)
 	w.powerOff(w.primary())
+}
+
+func (w *world) consentBesideStalled() {
+	w.failOverBesideStalled()
+	w.ask(model.Request{Kind: model.RequestFailover, Dead: true, By: "an operator"})
+}
+
+func (w *world) failOverToStalled() {
+	for _, n := range w.replicas() {
+		n.db.stalled = true
+	}
+	w.runFor(10 * time.Second)
+	w.powerOff(w.primary())
+}
+
+func (w *world) upgradeBesideLostReplica() {
+	w.powerOff(w.replicas()[0])
+	w.doc.Database.Version = "2"
+	w.publish()
 }
 
 // failOverDuringExclusion loses the primary before it has stopped counting a restricted replica.

@@ -186,6 +186,10 @@ func (w *world) commit(c state.Command) bool {
 	w.noteTopology(before)
 	w.noteStandby(before)
 	w.noteMajor(before)
+	for _, t := range c.Moves {
+		w.checkBlame(before, t)
+	}
+	w.noteUpdates(before)
 	w.checkPause(before)
 	w.checkUpkeep(before)
 	for _, e := range events {
@@ -447,6 +451,7 @@ func (w *world) turn(step time.Duration) {
 		}
 	}
 	w.elect()
+	w.noteLastingTrouble()
 	w.arrive()
 	if w.leader != nil && (!w.auto || w.ready) {
 		w.observe()
