@@ -32,8 +32,8 @@ func (h *host) recovered(id model.NodeID) {
 	}
 }
 
-// apart partitions the hosts from all others.
-func (l *lab) apart(hosts ...*host) {
+// partition partitions the hosts from all others.
+func (l *lab) partition(hosts ...*host) {
 	for _, h := range hosts {
 		l.links.Isolate(h.cfg.Node.Address)
 	}
@@ -80,13 +80,13 @@ func TestReturningMajorityYieldsToRecoveredCluster(t *testing.T) {
 		before, _ := l.form()
 		primary := l.hosts[before.State.Members[before.State.Primary.Node].Name]
 		left, other := l.others(primary)[0], l.others(primary)[1]
-		l.apart(left, primary, other)
+		l.partition(left, primary, other)
 		_ = left.stop()
 		left.recovered(l.id(before, left.name))
 		left.start()
 		time.Sleep(time.Minute)
 		l.links.Rejoin(primary.cfg.Node.Address)
-		l.apart(left)
+		l.partition(left)
 		leads := func(h *host) bool {
 			b, ok := h.backend()
 			if ok {
@@ -117,7 +117,7 @@ func TestDuplicateClustersAreReported(t *testing.T) {
 		if l.id(before, left.name) == before.State.Primary.Node {
 			left = l.others(leader)[1]
 		}
-		l.apart(left)
+		l.partition(left)
 		_ = left.stop()
 		time.Sleep(time.Minute)
 		left.recovered(l.id(before, left.name))
@@ -148,7 +148,7 @@ func TestOnlyOneOfTwoRecoveredClustersSurvives(t *testing.T) {
 		before, leader := l.form()
 		first, second := l.others(leader)[0], l.others(leader)[1]
 		leader.die()
-		l.apart(first, second)
+		l.partition(first, second)
 		for _, h := range []*host{first, second} {
 			_ = h.stop()
 			time.Sleep(time.Minute)

@@ -12,7 +12,7 @@ import (
 
 func TestPrimaryWhoseEngineFailsKeepsServingUntilItsLeaseExpires(t *testing.T) {
 	inLab(t, 31, three, func(t *testing.T, l *lab) {
-		before, primary := l.watched("5s")
+		before, primary := l.formWithFailover("5s")
 		primary.db.Faults(fakedb.Faults{StatusError: "the marker is corrupt"})
 		time.Sleep(time.Minute)
 		l.write(primary, "while unobservable")
@@ -30,6 +30,6 @@ func TestPrimaryWhoseEngineFailsKeepsServingUntilItsLeaseExpires(t *testing.T) {
 		if err := l.db.Write(primary.cfg.Database.Address, "split brain"); err == nil {
 			t.Error("the old primary accepts writes beside the new one")
 		}
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 	})
 }

@@ -31,9 +31,9 @@ func guarded(n int) func(model.Report) bool {
 	}
 }
 
-// watched forms a cluster with automatic failover and waits until synchronous replication is
-// recorded in the cluster state.
-func (l *lab) watched(ttl string) (r model.Report, primary *host) {
+// formWithFailover forms a cluster with automatic failover and waits until synchronous replication
+// is recorded in the cluster state.
+func (l *lab) formWithFailover(ttl string) (r model.Report, primary *host) {
 	l.t.Helper()
 	l.form()
 	l.db.Sync(1)
@@ -60,8 +60,8 @@ func (l *lab) replaced(before model.Report, limit time.Duration) model.Report {
 	return r
 }
 
-// lostNone fails the test if the primary misses a write that was acknowledged.
-func (l *lab) lostNone(r model.Report) {
+// requireNoLostWrites fails the test if the primary misses a write that was acknowledged.
+func (l *lab) requireNoLostWrites(r model.Report) {
 	l.t.Helper()
 	if missing := l.db.Missing(l.primary(r).cfg.Database.Address); len(missing) > 0 {
 		l.t.Errorf("the primary misses %q", missing)
@@ -79,7 +79,7 @@ func TestFailoverAfterPrimaryHostFailure(t *testing.T) {
 	for _, ttl := range []string{"1s", "5s", "60s"} {
 		t.Run(ttl, func(t *testing.T) {
 			inLab(t, 30, three, func(t *testing.T, l *lab) {
-				before, old := l.watched(ttl)
+				before, old := l.formWithFailover(ttl)
 				l.write(old, "before")
 				old.die()
 				began := time.Now()
@@ -88,13 +88,13 @@ func TestFailoverAfterPrimaryHostFailure(t *testing.T) {
 				if took := time.Since(began); took > lease.Over()+time.Second {
 					t.Errorf("it took %v, with a lease of %v", took, lease.Length)
 				}
-				l.lostNone(after)
+				l.requireNoLostWrites(after)
 				old.boots()
 				after, _ = l.until("whole again", 5*time.Minute, guarded(3))
 				if after.State.Primary.Epoch != before.State.Primary.Epoch+1 {
 					t.Errorf("want one failover\n%s", describe(after, true))
 				}
-				l.lostNone(after)
+				l.requireNoLostWrites(after)
 			})
 		})
 	}
@@ -104,18 +104,18 @@ func TestFailoverAfterPrimaryHostFailure(t *testing.T) {
 // before a replica is promoted, which lab.holds checks.
 func TestPartitionedPrimaryIsFencedAndReplaced(t *testing.T) {
 	inLab(t, 31, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		l.links.Isolate(old.cfg.Node.Address)
 		after := l.replaced(before, time.Minute)
 		if in, err := old.db.Status(t.Context()); err != nil || !in.Running || in.Writable || old.guard.Kills() != 0 || old.guard.Armed() {
-			t.Errorf("the database that was cut off: %+v, %v; killed %d times; want it fenced where it stands", in, err, old.guard.Kills())
+			t.Errorf("partitioned database: %+v, %v; killed %d times; want it fenced in place", in, err, old.guard.Kills())
 		}
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		b, _ := old.backend()
 		s, _ := b.Status()
 		if text := strings.Join(s.Problems, "; "); !strings.Contains(text, "expired") || !strings.Contains(text, "majority") {
-			t.Errorf("the node that was cut off says %q, want that its lease ran out and what to do", text)
+			t.Errorf("partitioned node reports %q, want an expired lease and advice", text)
 		}
 		l.links.Rejoin(old.cfg.Node.Address)
 		l.until("whole again", 5*time.Minute, guarded(3))
@@ -125,7 +125,7 @@ func TestPartitionedPrimaryIsFencedAndReplaced(t *testing.T) {
 // A newly partitioned leader still believes that it leads, but must not grant a lease.
 func TestPartitionedLeaderGrantsNoLease(t *testing.T) {
 	inLab(t, 37, three, func(t *testing.T, l *lab) {
-		r, primary := l.watched("5s")
+		r, primary := l.formWithFailover("5s")
 		_, leader, _ := l.report()
 		b, _ := leader.backend()
 		ctx, cancel := context.WithTimeout(rpc.WithCaller(context.Background(), identity.Peer{Cluster: clusterID, Name: primary.name}), 2*time.Second)
@@ -135,7 +135,7 @@ func TestPartitionedLeaderGrantsNoLease(t *testing.T) {
 		}
 		l.links.Isolate(leader.cfg.Node.Address)
 		if got, err := b.Renew(ctx, rpc.RenewRequest{Epoch: r.State.Primary.Epoch}); err == nil {
-			t.Errorf("a leader that was cut off granted %v", got)
+			t.Errorf("partitioned leader granted %v", got)
 		}
 		l.links.Rejoin(leader.cfg.Node.Address)
 		l.until("whole again", 5*time.Minute, guarded(3))
@@ -146,12 +146,12 @@ func TestPartitionedLeaderGrantsNoLease(t *testing.T) {
 // gives up the primary role, is not promoted, and does not start the database.
 func TestUnitThatCanStartWritableGetsNoLease(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		const why = "unit db starts as it likes: sudo ferryman setup"
 		old.unfit.Store(why)
 		after := l.replaced(before, time.Minute)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		starts := old.units.Starts("db")
 		second := l.primary(after)
 		r, _ := l.until("the node says what is wrong, and that it is not started", time.Minute, func(r model.Report) bool {
@@ -185,10 +185,10 @@ func TestUnitThatCanStartWritableGetsNoLease(t *testing.T) {
 // The primary's agent dies and stays down while its database keeps running.
 func TestAPrimaryWithoutItsAgentIsFencedAndReplaced(t *testing.T) {
 	inLab(t, 32, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		old.crash()
 		after := l.replaced(before, time.Minute)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		old.start()
 		l.until("whole again", 5*time.Minute, guarded(3))
 	})
@@ -197,7 +197,7 @@ func TestAPrimaryWithoutItsAgentIsFencedAndReplaced(t *testing.T) {
 // An agent that restarts before the lease expires does not disturb its database.
 func TestAgentRestartWithinLeaseKeepsPrimary(t *testing.T) {
 	inLab(t, 33, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("20s")
+		before, old := l.formWithFailover("20s")
 		for range 5 {
 			old.crash()
 			time.Sleep(time.Second)
@@ -215,7 +215,7 @@ func TestAgentRestartWithinLeaseKeepsPrimary(t *testing.T) {
 // A database that crashes on a healthy host is restarted there.
 func TestCrashedDatabaseIsRestartedInPlace(t *testing.T) {
 	inLab(t, 34, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		old.units.Exit("db", 139)
 		began := time.Now()
@@ -226,7 +226,7 @@ func TestCrashedDatabaseIsRestartedInPlace(t *testing.T) {
 		if took := time.Since(began); took > time.Second || after.State.Primary.Epoch != before.State.Primary.Epoch {
 			t.Errorf("it took %v, primary %+v", took, after.State.Primary)
 		}
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 	})
 }
 
@@ -238,7 +238,7 @@ func service(r model.Report, id model.NodeID) model.ServiceStatus {
 // A rolling restart of all agents, the leader's and the primary's among them.
 func TestAgentsRestartUnderALongerLease(t *testing.T) {
 	inLab(t, 35, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("2s")
+		before, old := l.formWithFailover("2s")
 		l.doc.set(document(3, 3, "  failover: {mode: automatic, leaseTTL: 2s}\nagent: {restartGeneration: 1}"))
 		after, _ := l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return guarded(3)(r) && r.State.Rollout.Generation == 3
@@ -257,7 +257,7 @@ func TestAgentsRestartUnderALongerLease(t *testing.T) {
 // Without a quorum no replica is promoted, and the primary fences itself.
 func TestWithoutAMajorityThePrimaryFencesItself(t *testing.T) {
 	inLab(t, 36, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		for _, h := range l.others(old) {
 			h.crash()
 		}
@@ -269,7 +269,7 @@ func TestWithoutAMajorityThePrimaryFencesItself(t *testing.T) {
 			h.start()
 		}
 		after, _ := l.until("whole again", 5*time.Minute, guarded(3))
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		if after.State.Primary.Epoch != before.State.Primary.Epoch || old.guard.Kills() != 0 {
 			t.Errorf("epoch %d, and then %d; the guard killed %d times; want the same primary to go on", before.State.Primary.Epoch, after.State.Primary.Epoch, old.guard.Kills())
 		}
@@ -297,13 +297,13 @@ func TestTwoVotersAreTooFewForAutomaticFailover(t *testing.T) {
 // A graceful stop of the primary's agent switches over first.
 func TestStoppingPrimaryAgentSwitchesOver(t *testing.T) {
 	inLab(t, 38, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		if err := old.stop(); err != nil {
 			t.Fatal(err)
 		}
 		after := l.replaced(before, 10*time.Second)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		// With its agent down, the old primary could not be reconfigured later and would serve
 		// stale data.
 		if in, err := old.db.Status(t.Context()); err != nil || in.Following != l.primary(after).cfg.Database.Address || in.Fenced {
@@ -436,7 +436,7 @@ func TestAgentKillsDatabaseIfGuardIsDead(t *testing.T) {
 		old.guard.Die()
 		l.links.Isolate(old.cfg.Node.Address)
 		after := l.replaced(before, time.Minute)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		old.guard.Revive()
 		l.links.Rejoin(old.cfg.Node.Address)
 		l.until("whole again", 5*time.Minute, guarded(3))
@@ -446,11 +446,11 @@ func TestAgentKillsDatabaseIfGuardIsDead(t *testing.T) {
 // A hung primary is killed and replaced, although it was writable when last observed.
 func TestAPrimaryThatHangsIsReplaced(t *testing.T) {
 	inLab(t, 43, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		old.db.Faults(fakedb.Faults{Hang: true})
 		after := l.replaced(before, time.Minute)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		old.db.Faults(fakedb.Faults{})
 		l.until("whole again", 5*time.Minute, guarded(3))
 	})
@@ -460,7 +460,7 @@ func TestAPrimaryThatHangsIsReplaced(t *testing.T) {
 // not grow.
 func TestNoFailoverAfterSwitchToManualMode(t *testing.T) {
 	inLab(t, 44, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("20s")
+		before, old := l.formWithFailover("20s")
 		old.die()
 		time.Sleep(time.Second)
 		l.doc.set(document(3, 3, "  failover: {mode: manual}"))
@@ -481,7 +481,7 @@ func TestNoFailoverAfterSwitchToManualMode(t *testing.T) {
 // failover waits for it and reports why.
 func TestFailoverWaitsForReplicaThatMayBeAhead(t *testing.T) {
 	inLab(t, 46, five, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		holder := l.others(old)[0]
 		for _, h := range l.others(old)[1:] {
 			l.db.Cut(old.cfg.Database.Address, h.cfg.Database.Address, true)
@@ -503,7 +503,7 @@ func TestFailoverWaitsForReplicaThatMayBeAhead(t *testing.T) {
 		}
 		l.links.Rejoin(holder.cfg.Node.Address)
 		after := l.replaced(before, time.Minute)
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		old.boots()
 		l.until("whole again", 5*time.Minute, guarded(5))
 	})
@@ -514,7 +514,7 @@ func TestAllHostsLosePower(t *testing.T) {
 	for _, ttl := range []string{"1s", "20s"} {
 		t.Run(ttl, func(t *testing.T) {
 			inLab(t, 45, three, func(t *testing.T, l *lab) {
-				before, old := l.watched(ttl)
+				before, old := l.formWithFailover(ttl)
 				others := l.others(old)
 				l.db.Cut(old.cfg.Database.Address, others[0].cfg.Database.Address, true)
 				l.write(old, "on two")
@@ -527,7 +527,7 @@ func TestAllHostsLosePower(t *testing.T) {
 					time.Sleep(time.Second)
 				}
 				after, _ := l.until("whole again", 5*time.Minute, guarded(3))
-				l.lostNone(after)
+				l.requireNoLostWrites(after)
 				if ttl == "20s" && after.State.Primary.Epoch != before.State.Primary.Epoch {
 					t.Errorf("primary %+v, want it back in its place\n%s", after.State.Primary, describe(after, true))
 				}
@@ -540,19 +540,19 @@ func TestAllHostsLosePower(t *testing.T) {
 func TestTwentyFailovers(t *testing.T) {
 	testflag.Slow(t)
 	inLab(t, 39, three, func(t *testing.T, l *lab) {
-		r, _ := l.watched("2s")
+		r, _ := l.formWithFailover("2s")
 		for i := range 20 {
 			old := l.primary(r)
 			l.write(old, fmt.Sprint("write ", i))
 			old.die()
 			if i%3 == 2 {
 				// The leader may have just changed.
-				l.until("a person's word", time.Minute, func(model.Report) bool {
+				l.until("manual confirmation", time.Minute, func(model.Report) bool {
 					return l.ask(model.Request{Kind: model.RequestFailover, By: "a person"}) == nil
 				})
 			}
 			after := l.replaced(r, time.Minute)
-			l.lostNone(after)
+			l.requireNoLostWrites(after)
 			old.boots()
 			r, _ = l.until("whole again", 5*time.Minute, guarded(3))
 		}
@@ -590,7 +590,7 @@ func TestFailoverWithTwoDatabasesAndWitness(t *testing.T) {
 		if now := l.primary(after); now == l.hosts["n3"] || now == old {
 			t.Errorf("%s is the primary", now.name)
 		}
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 		old.boots()
 		l.until("whole again", 5*time.Minute, guarded(3))
 	})

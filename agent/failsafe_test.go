@@ -62,7 +62,7 @@ func TestFailsafeKeepsPrimaryWhileReplicaAgentsAreStopped(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		t.Run(fmt.Sprint("frozen=", frozen), func(t *testing.T) {
 			inLab(t, 160, three, func(t *testing.T, l *lab) {
-				before, primary := l.watched("5s")
+				before, primary := l.formWithFailover("5s")
 				replicas := l.others(primary)
 				defer l.startStandIns(replicas...)()
 				if frozen {
@@ -97,7 +97,7 @@ func TestFailsafeKeepsPrimaryWhileReplicaAgentsAreStopped(t *testing.T) {
 
 func TestFailsafeEndsWhenAReplicaIsPartitioned(t *testing.T) {
 	inLab(t, 161, three, func(t *testing.T, l *lab) {
-		_, primary := l.watched("5s")
+		_, primary := l.formWithFailover("5s")
 		for _, h := range l.hosts {
 			l.net.onlyRaft(h.cfg.Node.Address, h != primary)
 			l.links.Isolate(h.cfg.Node.Address)
@@ -118,7 +118,7 @@ func TestFailsafeEndsWhenAReplicaIsPartitioned(t *testing.T) {
 // A manual failover skips the leader's wait for the lease, which leaves only the promises.
 func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 	inLab(t, 162, three, func(t *testing.T, l *lab) {
-		before, primary := l.watched("60s")
+		before, primary := l.formWithFailover("60s")
 		replicas := l.others(primary)
 		defer l.startStandIns(replicas...)()
 		for _, h := range replicas {
@@ -140,7 +140,7 @@ func TestFailsafeUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inLab(t, seed, three, func(t *testing.T, l *lab) {
-				l.watched("5s")
+				l.formWithFailover("5s")
 				hosts, rng := l.others(nil), rand.New(rand.NewPCG(seed, 16))
 				defer l.startStandIns(hosts...)()
 				for range 30 {

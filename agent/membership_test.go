@@ -147,7 +147,7 @@ func TestFailedCertificateRenewalIsReported(t *testing.T) {
 		if c := r.View.Nodes[l.id(r, stuck.name)].Status.Certificate; time.Until(c.Ends) < 2*time.Minute || !c.Overdue.Before(time.Now()) {
 			t.Errorf("told at %s of %+v", time.Now(), c)
 		}
-		l.until("told that it ran out", time.Hour, says("certificate expired at "))
+		l.until("expiry is reported", time.Hour, says("certificate expired at "))
 		if err := os.RemoveAll(file); err != nil {
 			t.Fatal(err)
 		}

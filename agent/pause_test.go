@@ -63,7 +63,7 @@ func TestPauseLeavesDatabasesAlone(t *testing.T) {
 			h.cfg.Database.Slot, h.cfg.Database.DataDir = "db", filepath.Join(h.dir, "db")
 			h.change = func(d *agent.Deps) { d.Services[0].Engine = tendedEngine{h.db, &rounds} }
 		}
-		_, primary := l.watched("5s")
+		_, primary := l.formWithFailover("5s")
 		replica := l.others(primary)[0]
 		l.requireRefusal(resumeRequest, "not paused")
 		before := l.pause()
@@ -97,7 +97,7 @@ func TestPauseLeavesDatabasesAlone(t *testing.T) {
 
 func TestResumeAcceptsManualSwitchover(t *testing.T) {
 	inLab(t, 171, three, func(t *testing.T, l *lab) {
-		_, old := l.watched("5s")
+		_, old := l.formWithFailover("5s")
 		l.write(old, "before")
 		next, third := l.others(old)[0], l.others(old)[1]
 		next.promoteByHand(l.pause())
@@ -113,13 +113,13 @@ func TestResumeAcceptsManualSwitchover(t *testing.T) {
 		third.start()
 		l.requireWriters(20*time.Second, next)
 		after, _ := l.until("settled", time.Minute, guarded(3))
-		l.lostNone(after)
+		l.requireNoLostWrites(after)
 	})
 }
 
 func TestAuthoritativeDataWinOverNodesThatAreAhead(t *testing.T) {
 	inLab(t, 172, three, func(t *testing.T, l *lab) {
-		_, old := l.watched("5s")
+		_, old := l.formWithFailover("5s")
 		restored, third := l.others(old)[0], l.others(old)[1]
 		l.pause()
 		l.db.Cut(old.cfg.Database.Address, restored.cfg.Database.Address, true)
@@ -164,7 +164,7 @@ func TestAuthoritativeDataWinOverNodesThatAreAhead(t *testing.T) {
 
 func TestResumeAsksWhenAReplicaIsAhead(t *testing.T) {
 	inLab(t, 173, three, func(t *testing.T, l *lab) {
-		_, old := l.watched("5s")
+		_, old := l.formWithFailover("5s")
 		behind, r := l.others(old)[0], l.pause()
 		l.db.Cut(old.cfg.Database.Address, behind.cfg.Database.Address, true)
 		for i := range 5 {
@@ -178,7 +178,7 @@ func TestResumeAsksWhenAReplicaIsAhead(t *testing.T) {
 
 func TestFreezeRestoresOnlyAPrimaryThatFerrymanFenced(t *testing.T) {
 	inLab(t, 174, three, func(t *testing.T, l *lab) {
-		_, primary := l.watched("5s")
+		_, primary := l.formWithFailover("5s")
 		l.mustAsk(model.Request{Kind: model.RequestFreeze})
 		for _, stops := range []bool{false, true} {
 			l.links.Isolate(primary.cfg.Node.Address)
@@ -214,7 +214,7 @@ func TestGuardLearnsPrimaryPositionAndManualSwitchover(t *testing.T) {
 			told[h], h.cfg.Database.HealthListen = &recordedClients{}, "127.0.0.1:8008"
 			h.change = func(d *agent.Deps) { d.Clients = told[h] }
 		}
-		_, old := l.watched("5s")
+		_, old := l.formWithFailover("5s")
 		stalled, next := l.others(old)[0], l.others(old)[1]
 		l.db.Cut(old.cfg.Database.Address, stalled.cfg.Database.Address, true)
 		l.write(old, "unseen")

@@ -39,7 +39,7 @@ func (n *neighbour) Command(context.Context, string) (dbhooks.Command, error) {
 // lease, and survive its expiry.
 func TestLeaseDoesNotAffectOtherServices(t *testing.T) {
 	inLab(t, 70, three, func(t *testing.T, l *lab) {
-		before, old := l.watched("5s")
+		before, old := l.formWithFailover("5s")
 		sql := &neighbour{}
 		old.units.Install("sql", sql)
 		if err := old.units.Start(t.Context(), systemd.Unit{Name: "sql", Exec: []string{"neighbour"}}); err != nil {

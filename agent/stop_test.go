@@ -19,7 +19,7 @@ func TestAllAgentsStopTogether(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(delays), func(t *testing.T) {
 			inLab(t, uint64(170+seed), three, func(t *testing.T, l *lab) {
-				_, primary := l.watched("5s")
+				_, primary := l.formWithFailover("5s")
 				l.write(primary, "before")
 				hosts := append([]*host{primary}, l.others(primary)...)
 				var stops sync.WaitGroup
@@ -40,7 +40,7 @@ func TestAllAgentsStopTogether(t *testing.T) {
 					h.start()
 				}
 				after, _ := l.until("whole again", 5*time.Minute, settled(3))
-				l.lostNone(after)
+				l.requireNoLostWrites(after)
 			})
 		})
 	}

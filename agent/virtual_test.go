@@ -120,11 +120,11 @@ func TestStepsOfPartitionedLeaderAreRefused(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
 		if err := oldBackend.Request(ctx, model.Request{Kind: model.RequestPause, By: "test"}); err == nil {
-			t.Error("the leader that was cut off took a request")
+			t.Error("the partitioned leader accepted a request")
 		}
 		r, _ := l.until("another leader", time.Minute, func(r model.Report) bool { return r.View.Term > before.View.Term })
 		if r.State.Paused != nil {
-			t.Error("the request of the leader that was cut off holds")
+			t.Error("the request to the partitioned leader took effect")
 		}
 
 		// Request a pending step of the new leader under the old term.
@@ -547,7 +547,7 @@ func TestAfterFaultsTheClusterConverges(t *testing.T) {
 				c.heal()
 				r, _ := l.until("whole again", 30*time.Minute, c.whole())
 				if c.automatic {
-					l.lostNone(r)
+					l.requireNoLostWrites(r)
 					c.struck.failovers = int(r.State.Primary.Epoch) - 1
 					c.struck.writes = l.db.Acknowledged()
 				}

@@ -98,7 +98,7 @@ func TestPartitionedLeaderIsReplaced(t *testing.T) {
 		// unknown.
 		_, _, err := l.Propose(t.Context(), []byte("alone"))
 		if !errors.Is(err, cluster.ErrUnknownOutcome) || errors.Is(err, model.ErrNotLeader) {
-			t.Errorf("propose while cut off: %v, want %v", err, cluster.ErrUnknownOutcome)
+			t.Errorf("propose while partitioned: %v, want %v", err, cluster.ErrUnknownOutcome)
 		}
 		<-ctx.Done()
 		if cause := context.Cause(ctx); !errors.Is(cause, model.ErrNotLeader) {
@@ -258,7 +258,7 @@ func TestTransferToAnUnreachableVoterFails(t *testing.T) {
 		away := g.others(m)[0]
 		g.network.Isolate(away.address)
 		if err := l.Transfer(t.Context(), away.id); err == nil {
-			t.Errorf("transfer to %s, which is cut off, returned nil", away.id)
+			t.Errorf("transfer to %s, which is partitioned, returned nil", away.id)
 		}
 		g.leader(away)
 	})
@@ -352,8 +352,7 @@ func TestMembership(t *testing.T) {
 	})
 }
 
-// A demoted node does not campaign when it is cut off, and leaves the term
-// alone when it returns.
+// A demoted node does not campaign while partitioned, and does not raise the term when it returns.
 func TestDemotedNodeDoesNotCampaign(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -370,7 +369,7 @@ func TestDemotedNodeDoesNotCampaign(t *testing.T) {
 		g.network.Isolate(away.address)
 		time.Sleep(time.Minute)
 		if s := away.node.Status(); s.State != "Follower" || s.Term != l.Term() {
-			t.Errorf("cut off, the demoted node is %s in term %d; the leader's is %d", s.State, s.Term, l.Term())
+			t.Errorf("while partitioned, the demoted node is %s in term %d; the leader's is %d", s.State, s.Term, l.Term())
 		}
 		g.network.Rejoin(away.address)
 		if err := away.node.WaitApplied(t.Context(), g.propose(l, "x")); err != nil {

@@ -48,7 +48,7 @@ func TestMarker(t *testing.T) {
 			}
 			return consume(dir, true)
 		}, result{}, nil},
-		{"again by a person", func(t *testing.T, dir string) (result, error) {
+		{"again by an operator", func(t *testing.T, dir string) (result, error) {
 			write(t, dir, orders)
 			if _, err := consume(dir, false); err != nil {
 				t.Fatal(err)

@@ -28,11 +28,11 @@ type primary struct {
 	client *demodb.Client
 }
 
-func newPrimary(t *testing.T) *primary { t.Helper(); return newPrimaryThat(t, "") }
+func newPrimary(t *testing.T) *primary { t.Helper(); return newPrimaryWithFence(t, "") }
 
-// newPrimaryThat returns a primary whose demodb stops when fenced if given "stop", and otherwise
-// keeps running.
-func newPrimaryThat(t *testing.T, fence string) *primary {
+// newPrimaryWithFence returns a primary whose demodb stops when fenced if given "stop", and
+// otherwise keeps running.
+func newPrimaryWithFence(t *testing.T, fence string) *primary {
 	t.Helper()
 	r := newRig(t)
 	must(t, r.sup.Kill(r.ctx, "db"))
@@ -40,15 +40,15 @@ func newPrimaryThat(t *testing.T, fence string) *primary {
 	r.spec.Database = dbhooks.Config{Address: port.Free(), Dir: filepath.Join(r.dir, "data"), Extra: map[string]string{"sync_replicas": "0", "fence": fence}}
 	p := &primary{r, demodb.New(r.spec.Database), demodb.Dial(r.spec.Database.Address)}
 	t.Cleanup(func() { p.engine.Close(); p.client.Close() })
-	p.comesUp()
+	p.startDatabase()
 	p.do(model.OpInitialise, 0)
 	p.do(model.OpPromote, 1)
 	must(t, p.client.Put(r.ctx, "before", "1"))
 	return p
 }
 
-// comesUp starts the database read-only.
-func (p *primary) comesUp() {
+// startDatabase starts the database read-only.
+func (p *primary) startDatabase() {
 	p.Helper()
 	c, err := p.engine.Command(p.ctx, "")
 	must(p.T, err)
@@ -141,7 +141,7 @@ func TestDatabaseIsKilledIfFenceIsUnconfirmed(t *testing.T) {
 	}{
 		{"a database that hangs", func(p *primary) { p.signal(p.pid(), syscall.SIGSTOP) }, "had not responded for"},
 		{"a command that gives writes is under way", func(p *primary) { must(p.T, p.Give(p.ctx, 1)) }, "during a promotion"},
-		{"an older agent that omits those fields", func(p *primary) { p.armAsBefore(1, p.check().Deadline+100*time.Millisecond) }, "the primary lease (epoch 1) expired"},
+		{"an older agent that omits those fields", func(p *primary) { p.armLikeOldAgent(1, p.check().Deadline+100*time.Millisecond) }, "the primary lease (epoch 1) expired"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := newPrimary(t)
@@ -170,8 +170,8 @@ func TestDatabaseIsKilledIfFenceIsUnconfirmed(t *testing.T) {
 	})
 }
 
-// armAsBefore arms the guard as an older agent does, which does not know in-place fencing.
-func (r *rig) armAsBefore(epoch uint64, deadline time.Duration) {
+// armLikeOldAgent arms the guard as an older agent does, which does not know in-place fencing.
+func (r *rig) armLikeOldAgent(epoch uint64, deadline time.Duration) {
 	r.Helper()
 	conn, err := net.Dial("unix", filepath.Join(r.spec.Dir, "guard.sock"))
 	must(r.T, err)
@@ -214,7 +214,7 @@ func TestDatabaseStartedAfterContainerRestart(t *testing.T) {
 	p.killGuards()
 	must(t, p.sup.Kill(p.ctx, "db"))
 	p.passes(deadline + 20*time.Millisecond)
-	p.comesUp()
+	p.startDatabase()
 	pid := p.pid()
 	p.until("an end of the old lease", func() bool { return !p.check().Armed })
 	p.paired()

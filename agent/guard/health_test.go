@@ -18,16 +18,16 @@ import (
 	"ferryman/model"
 )
 
-// looked is an engine that supports only status queries.
-type looked struct {
+// statusOnlyEngine is an engine that supports only status queries.
+type statusOnlyEngine struct {
 	dbhooks.Engine
 	status func(context.Context) (model.Instance, error)
 }
 
-func (l looked) Status(ctx context.Context) (model.Instance, error) { return l.status(ctx) }
+func (l statusOnlyEngine) Status(ctx context.Context) (model.Instance, error) { return l.status(ctx) }
 
 func healthOf(ctx context.Context, l lease, status func(context.Context) (model.Instance, error)) *health {
-	return newHealth(ctx, func(context.Context) (dbhooks.Engine, error) { return looked{status: status}, nil }, func() lease { return l })
+	return newHealth(ctx, func(context.Context) (dbhooks.Engine, error) { return statusOnlyEngine{status: status}, nil }, func() lease { return l })
 }
 
 func TestHealth(t *testing.T) {
@@ -178,7 +178,7 @@ func TestHealthWithoutAnEngine(t *testing.T) {
 		t.Errorf("look: got %v, want %v", err, failed)
 	}
 	h.engine = func(context.Context) (dbhooks.Engine, error) {
-		return looked{status: func(context.Context) (model.Instance, error) { return model.Instance{Running: true}, nil }}, nil
+		return statusOnlyEngine{status: func(context.Context) (model.Instance, error) { return model.Instance{Running: true}, nil }}, nil
 	}
 	h.seen.at = time.Time{}
 	if in, err := h.cachedStatus(t.Context()); !in.Running || err != nil {

@@ -54,8 +54,8 @@ func TestStateRules(t *testing.T) {
 		{"arm a newer epoch too late", due, arm(4, late), due, ErrFencing},
 		{"arm after the fence", fenced, arm(3, late), fenced, dbhooks.ErrFenced},
 		{"arm a newer epoch after the fence", fenced, arm(4, late), state{Epoch: 4, Armed: true, Deadline: late, Fence: lately, Fenced: 3, Enforced: true}, nil},
-		{"arm by an agent of before", state{}, armUntold(3, soon), untold, nil},
-		{"arm on by an agent of before", armed, armUntold(3, soon), untold, nil},
+		{"arm by an older agent", state{}, armUntold(3, soon), untold, nil},
+		{"renewal by an older agent", armed, armUntold(3, soon), untold, nil},
 
 		{"give", armed, give(3), giving(armed), nil},
 		{"give under an older epoch", armed, give(2), armed, dbhooks.ErrEpoch},

@@ -34,11 +34,11 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 		{"started again since", func(p *primary) {
 			p.do(model.OpFence, 1)
 			p.until("the end of the unit", func() bool { st, err := p.sup.Status(p.ctx, "db"); return err == nil && !st.Active })
-			p.comesUp()
+			p.startDatabase()
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			p := newPrimaryThat(t, "stop")
+			p := newPrimaryWithFence(t, "stop")
 			p.start()
 			deadline := unhurried()
 			p.arm(1, deadline)
@@ -71,7 +71,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 			p.arm(1, far())
 			must(t, p.Give(p.ctx, 1))
 			p.do(model.OpUnfence, 1)
-			p.comesUp()
+			p.startDatabase()
 			p.do(model.OpPromote, 1)
 			must(t, p.Given(p.ctx))
 			client := demodb.Dial(p.spec.Database.Address) // the old connection closed with the server
@@ -86,7 +86,7 @@ func TestShutdownHasUntilTheDeadline(t *testing.T) {
 	testflag.Slow(t)
 	for _, late := range []bool{false, true} {
 		t.Run(fmt.Sprintf("too late %t", late), func(t *testing.T) {
-			p := newPrimaryThat(t, "stop")
+			p := newPrimaryWithFence(t, "stop")
 			p.start()
 			in, err := p.engine.Status(p.ctx)
 			must(t, err)
@@ -127,7 +127,7 @@ func TestShutdownHasUntilTheDeadline(t *testing.T) {
 // A crashed server counts as fenced even if its position cannot be read from disk.
 func TestFenceOfCrashedServerWithUnreadableData(t *testing.T) {
 	testflag.Slow(t)
-	p := newPrimaryThat(t, "stop")
+	p := newPrimaryWithFence(t, "stop")
 	must(t, p.client.Put(p.ctx, "more", "1"))
 	must(t, p.sup.Kill(p.ctx, "db"))
 	log, err := os.OpenFile(filepath.Join(p.spec.Database.Dir, "db", "log"), os.O_WRONLY, 0)

@@ -133,8 +133,8 @@ func TestEarliestExpiryInCertificateChain(t *testing.T) {
 		{"the root", 1, 5, 3, 1},
 		{"the one between", 9, 2, 3, 2},
 		{"the one between, which goes with the node's", 9, 4, 3, 9},
-		{"the root ran out", -1, 5, 3, -1},
-		{"all ran out", -1, -3, -2, -3},
+		{"the root expired", -1, 5, 3, -1},
+		{"all expired", -1, -3, -2, -3},
 	} {
 		root, rootKey := authority("root", test.root, nil, nil)
 		between, key := authority("between", test.between, root, rootKey)

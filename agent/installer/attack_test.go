@@ -19,8 +19,8 @@ import (
 	"ferryman/model"
 )
 
-// door is a package manager that blocks until the test releases it.
-type door struct {
+// blockingManager is a package manager that blocks until the test releases it.
+type blockingManager struct {
 	entered chan string // the version being installed
 	open    chan struct{}
 	mu      sync.Mutex
@@ -28,7 +28,7 @@ type door struct {
 	most    int // peak concurrency
 }
 
-func (d *door) Stage(_ context.Context, p model.Package, _ int) error {
+func (d *blockingManager) Stage(_ context.Context, p model.Package, _ int) error {
 	d.mu.Lock()
 	d.inside++
 	d.most = max(d.most, d.inside)
@@ -41,7 +41,7 @@ func (d *door) Stage(_ context.Context, p model.Package, _ int) error {
 	return nil
 }
 
-func (d *door) Switch(context.Context, model.Package) error {
+func (d *blockingManager) Switch(context.Context, model.Package) error {
 	return errors.New("was not asked for")
 }
 
@@ -60,7 +60,7 @@ func TestRequestQueueIsBounded(t *testing.T) {
 	h := newHost(t)
 	h.write(h.root.List, "redis-server\n", 0o644)
 	const all, waiting = 60, 4
-	d := &door{entered: make(chan string, all), open: make(chan struct{})}
+	d := &blockingManager{entered: make(chan string, all), open: make(chan struct{})}
 	h.root.Manager = func() (installer.Manager, error) { return d, nil }
 	ended := make(chan error, all)
 	ask := func(version string) {

@@ -151,7 +151,7 @@ func TestOnlySignedPackagesAreInstalled(t *testing.T) {
 		"one of a shorter name":  {{redisKey, redis("5:7-u10"), signed(strings.Replace(document(2, u7, u10), "orders", "orders-eu", 1), 1), ""}, {redisKey, redis("5:7-u10"), signed(document(3, u10), 1), "has recorded the cluster name orders-eu"}},
 		"a release not in it":    {{"redis/7-u99", redis("5:7-u99"), signed(document(2, u7), 1), "the package installer refuses the release"}},
 		"the key of another":     {{redisKey, redis("5:7-u7"), signed(document(2, u7, u10), 1), "no signed desired state"}},
-		"the way back":           {good, {"redis/7-u7", redis("5:7-u7"), signed(document(3, u10), 1), ""}},
+		"rollback":               {good, {"redis/7-u7", redis("5:7-u7"), signed(document(3, u10), 1), ""}},
 		"an archive":             {{redisKey, redis("5:7-u10"), signed(document(2, redisKey+`: {archive: {url: "https://a/b", sha256: "`+strings.Repeat("0", 64)+`", size: 1}}`), 1), "no signed desired state"}},
 		"an option":              {{redisKey, model.Package{Name: "-oA", Version: "1"}, signed(document(2, release(redisKey, "-oA", "1")), 1), "not a valid package name"}},
 		"an option as a version": {{redisKey, redis("1 -oA=b"), signed(document(2, release(redisKey, "redis-server", "1 -oA=b")), 1), "not a valid package version"}},

@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/source"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // file reads a file of a test case, or returns nil if it does not exist.
 func file(t testing.TB, dir, name string) *patroni.File {

@@ -22,7 +22,7 @@ func TestMemberMayCall(t *testing.T) {
 	w := newWorld(t)
 	for method, err := range w.everyMethod(t, w.dial(t, rpc.DialOptions(w.node(t, "n2"), anyNode)...)) {
 		switch method {
-		case "/ferryman.Peer/Join": // names nobody
+		case "/ferryman.Peer/Join": // the request names no node
 			if !errors.Is(err, rpc.ErrWrongSender) {
 				t.Errorf("%s: %v, want ErrWrongSender", method, err)
 			}

@@ -25,7 +25,7 @@ func TestPeerAuthorization(t *testing.T) {
 		calls, answers error // the result when the peer calls and when it is called
 	}{
 		"a member by its key":                    {node: "n1", key: "one"},
-		"whose certificate ran out":              {node: "n1", key: "one", doubt: refused},
+		"expired certificate":                    {node: "n1", key: "one", doubt: refused},
 		"by the key before":                      {node: "n1", key: "older", doubt: refused},
 		"its name with another key":              {node: "n1", key: "other", answers: identity.ErrWrongPeer},
 		"and a doubtful certificate":             {node: "n1", key: "other", doubt: refused, calls: refused, answers: identity.ErrWrongPeer},
@@ -37,14 +37,14 @@ func TestPeerAuthorization(t *testing.T) {
 		"a newcomer by the authority":            {node: "n6", key: "any"},
 		"one that renewed what it had signed":    {node: "n6", key: "any", doubt: refused, vouched: "ca", calls: refused},
 		"which was closed since":                 {node: "n6", key: "any", doubt: refused, vouched: "ca", closed: true, calls: refused, answers: refused},
-		"one that admits nobody any more":        {node: "n6", key: "any", closed: true, calls: identity.ErrUntrusted, answers: identity.ErrUntrusted},
+		"one that is no longer trusted":          {node: "n6", key: "any", closed: true, calls: identity.ErrUntrusted, answers: identity.ErrUntrusted},
 		"a member, although that is closed":      {node: "n1", key: "one", closed: true},
 		"somebody else's authority renewed it":   {node: "n8", key: "renewed"},
 		"also of one who was named to this node": {node: "n9", key: "renewed"},
 		"but not what it did not sign":           {node: "n8", key: "renewed", doubt: refused, calls: refused, answers: identity.ErrWrongPeer},
-		"and not once it admits nobody any more": {node: "n8", key: "renewed", closed: true, calls: identity.ErrUntrusted, answers: identity.ErrWrongPeer},
-		"thrown out: it may hear so":             {node: "n3", key: "stolen", answers: rpc.ErrOutcast},
-		"thrown out, under another name":         {node: "n7", key: "stolen", answers: rpc.ErrOutcast},
+		"and not once it is no longer trusted":   {node: "n8", key: "renewed", closed: true, calls: identity.ErrUntrusted, answers: identity.ErrWrongPeer},
+		"revoked: may connect to learn that":     {node: "n3", key: "stolen", answers: rpc.ErrOutcast},
+		"revoked, under another name":            {node: "n7", key: "stolen", answers: rpc.ErrOutcast},
 	} {
 		m.close(tt.closed)
 		shown := identity.Shown{Peer: identity.Peer{Cluster: "orders", Name: tt.node}, Key: tt.key, Authority: "ca", Doubt: tt.doubt, Vouched: tt.vouched}
@@ -66,13 +66,13 @@ func TestPeerAuthorization(t *testing.T) {
 		node, key, method string
 		want              error
 	}{
-		"a member":                     {"n1", "one", status, nil},
-		"another key":                  {"n1", "other", status, model.ErrNotMember},
-		"another key that joins":       {"n1", "other", join, nil},
-		"renewed by its authority":     {"n8", "renewed", status, nil},
-		"thrown out":                   {"n3", "stolen", status, rpc.ErrOutcast},
-		"thrown out, and joins":        {"n3", "stolen", join, nil}, // so that it learns of its revocation
-		"thrown out, as somebody else": {"n2", "stolen", status, rpc.ErrOutcast},
+		"a member":                  {"n1", "one", status, nil},
+		"another key":               {"n1", "other", status, model.ErrNotMember},
+		"another key that joins":    {"n1", "other", join, nil},
+		"renewed by its authority":  {"n8", "renewed", status, nil},
+		"revoked":                   {"n3", "stolen", status, rpc.ErrOutcast},
+		"revoked, and joins":        {"n3", "stolen", join, nil}, // so that it learns of its revocation
+		"revoked, as somebody else": {"n2", "stolen", status, rpc.ErrOutcast},
 	} {
 		err := members.Authorize(rpc.Call{Peer: identity.Peer{Cluster: "orders", Name: tt.node}, Key: tt.key, Method: tt.method, First: true})
 		if !errors.Is(err, tt.want) {

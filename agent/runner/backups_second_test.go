@@ -48,7 +48,7 @@ func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 	defer os.WriteFile(paths[true], nil, 0o600)
 	hung, other := onSecond(backupStep(1, model.OpBackupCreate)), backupStep(2, model.OpBackupCreate)
 	hung.Deadline, other.Deadline = model.Duration(50*time.Millisecond), model.Duration(20*time.Second)
-	if out := a.carry(t, hung); !strings.Contains(out.Reason, "is not responding") {
+	if out := a.runToEnd(t, hung); !strings.Contains(out.Reason, "is not responding") {
 		t.Errorf("got %s (%s)", out.Status, out.Reason)
 	}
 	a.must(t, other)
@@ -78,10 +78,10 @@ func TestSecondRepositoryOfAnotherClusterIsRespected(t *testing.T) {
 		d.CheckTakeOver = func(context.Context, dbhooks.Repository) error { return errors.New("its owner is running") }
 		a := run(t, d)
 		a.must(t, step(1, model.OpStart, model.Args{}))
-		if out := a.carry(t, step(2, model.OpInitialise, model.Args{})); !strings.Contains(out.Reason, "backups.second.repository.name") {
+		if out := a.runToEnd(t, step(2, model.OpInitialise, model.Args{})); !strings.Contains(out.Reason, "backups.second.repository.name") {
 			t.Errorf("creating an empty database: got %s (%s)", out.Status, out.Reason)
 		}
-		if out := a.carry(t, onSecond(backupStep(3, model.OpBackupPrepare))); !strings.Contains(out.Reason, "its owner is running") {
+		if out := a.runToEnd(t, onSecond(backupStep(3, model.OpBackupPrepare))); !strings.Contains(out.Reason, "its owner is running") {
 			t.Errorf("taking it over: got %s (%s)", out.Status, out.Reason)
 		}
 	})

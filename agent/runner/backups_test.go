@@ -66,7 +66,7 @@ func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
 		if result := a.must(t, backup).Result.Backup; result.Backup != "b1" || result.Catalog.Newest() == nil {
 			t.Errorf("got %+v", result)
 		}
-		if out := a.carry(t, backupStep(3, model.OpBackupVerify)); out.Done() || !out.Result.Backup.Damaged {
+		if out := a.runToEnd(t, backupStep(3, model.OpBackupVerify)); out.Done() || !out.Result.Backup.Damaged {
 			t.Errorf("a damaged backup gives %+v", out)
 		}
 	})
@@ -84,7 +84,7 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 			t.Helper()
 			backup := backupStep(id, model.OpBackupCreate)
 			backup.Deadline = model.Duration(5 * time.Second)
-			if out := a.carry(t, backup); out.Done() || !strings.Contains(out.Reason, want) {
+			if out := a.runToEnd(t, backup); out.Done() || !strings.Contains(out.Reason, want) {
 				t.Errorf("step %d: got %s (%s), want a failure with %q", id, out.Status, out.Reason, want)
 			}
 		}

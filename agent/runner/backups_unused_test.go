@@ -58,7 +58,7 @@ func TestDatabaseIsCreatedOnlyIfTheRepositoryIsKnownToBeEmpty(t *testing.T) {
 				a.must(t, step(1, model.OpStart, model.Args{}))
 				create := step(2, model.OpInitialise, model.Args{})
 				create.Deadline = model.Duration(25 * time.Second)
-				if out := a.carry(t, create); out.Done() != (tt.refusal == "") || !strings.Contains(out.Reason, tt.refusal) {
+				if out := a.runToEnd(t, create); out.Done() != (tt.refusal == "") || !strings.Contains(out.Reason, tt.refusal) {
 					t.Errorf("got %s (%s), want the refusal %q", out.Status, out.Reason, tt.refusal)
 				}
 			})

@@ -16,7 +16,7 @@ func TestStopRechecksBlockers(t *testing.T) {
 		a := h.run(t)
 		id := a.follower(t, 1)
 		h.db.Faults(database.Faults{Blockers: []string{"a backup runs"}})
-		out := a.carry(t, step(id, model.OpStop, model.Args{}))
+		out := a.runToEnd(t, step(id, model.OpStop, model.Args{}))
 		if out.Status != model.StatusFailed || len(out.Result.Blockers) != 1 || !a.service(t).Unit.Active {
 			t.Errorf("a stop while a backup runs: got %+v, want it failed with the blocker, and the service up", out)
 		}

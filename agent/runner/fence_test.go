@@ -78,7 +78,7 @@ func TestFence(t *testing.T) {
 					if how == "alone" {
 						failed = a.Fence(t.Context(), 2) != nil
 					} else {
-						out := a.carry(t, step(id+1, model.OpFence, model.Args{Epoch: 2, Kill: true}))
+						out := a.runToEnd(t, step(id+1, model.OpFence, model.Args{Epoch: 2, Kill: true}))
 						failed = out.Status != model.StatusDone
 					}
 					if failed != (tt.refuse != nil) || !slices.Equal(d.lines, tt.lines) {
@@ -94,7 +94,7 @@ func TestFence(t *testing.T) {
 					if !tt.runs {
 						a.must(t, step(id+2, model.OpStart, model.Args{}))
 					}
-					out := a.carry(t, step(id+3, model.OpPromote, model.Args{Epoch: 2}))
+					out := a.runToEnd(t, step(id+3, model.OpPromote, model.Args{Epoch: 2}))
 					if refused := out.Status == model.StatusFailed; refused != tt.fenced {
 						t.Errorf("%s: promoted again under its epoch: %+v, want it refused %v", how, out, tt.fenced)
 					}
@@ -257,13 +257,13 @@ func TestPromoteAndUnfenceRequireLease(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				h, _, a, s := under(t)
-				out := a.carry(t, s)
+				out := a.runToEnd(t, s)
 				if out.Status != model.StatusFailed || !strings.Contains(out.Reason, errLost.Error()) || h.db.Calls(op) != 0 {
 					t.Errorf("got %+v, and it was begun %d times", out, h.db.Calls(op))
 				}
 			})
 		})
-		t.Run(string(op)+" is cut off by its end", func(t *testing.T) {
+		t.Run(string(op)+" is canceled when the lease expires", func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				h, l, a, s := under(t)
@@ -275,7 +275,7 @@ func TestPromoteAndUnfenceRequireLease(t *testing.T) {
 				}
 				l.end(errLost)
 				began := time.Now()
-				out := a.carry(t, s)
+				out := a.runToEnd(t, s)
 				if took := time.Since(began); out.Status != model.StatusFailed || took > time.Second {
 					t.Errorf("after %v: %+v, want it failed at once", took, out)
 				}

@@ -94,8 +94,8 @@ func run(t *testing.T, d runner.Deps) agent {
 
 func (h *host) run(t *testing.T) agent { t.Helper(); return run(t, h.deps()) }
 
-// carry runs a step to completion.
-func (a agent) carry(t *testing.T, s model.Step) model.Outcome {
+// runToEnd runs a step to completion.
+func (a agent) runToEnd(t *testing.T, s model.Step) model.Outcome {
 	t.Helper()
 	for {
 		seq := a.Status().Seq
@@ -116,7 +116,7 @@ func (a agent) carry(t *testing.T, s model.Step) model.Outcome {
 
 func (a agent) must(t *testing.T, s model.Step) model.Outcome {
 	t.Helper()
-	out := a.carry(t, s)
+	out := a.runToEnd(t, s)
 	if out.Status != model.StatusDone {
 		t.Fatalf("step %d (%s): got %s (%s), want done", s.ID, s.Op, out.Status, out.Reason)
 	}

@@ -30,14 +30,14 @@ func TestDatabaseRunningOutsideItsUnit(t *testing.T) {
 			}
 		}
 		look("as it was found", true)
-		out := a.carry(t, step(1, model.OpStart, model.Args{}))
+		out := a.runToEnd(t, step(1, model.OpStart, model.Args{}))
 		if out.Status != model.StatusFailed || h.units.Starts("db") != 0 {
 			t.Errorf("start: got %+v after %d starts; want it refused", out, h.units.Starts("db"))
 		}
 		for id, op := range []model.Op{model.OpInitialise, model.OpPromote} {
 			a.must(t, step(uint64(id)+2, op, model.Args{Epoch: 1}))
 		}
-		out = a.carry(t, step(4, model.OpFence, model.Args{Epoch: 1, Kill: true}))
+		out = a.runToEnd(t, step(4, model.OpFence, model.Args{Epoch: 1, Kill: true}))
 		if in := a.service(t).Instance; out.Status != model.StatusFailed || !in.Running || in.Writable {
 			t.Errorf("fence: got %+v, and %+v; want no receipt of what still runs, and no writes", out, in)
 		}

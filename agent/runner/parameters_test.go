@@ -35,7 +35,7 @@ func TestStartAppliesParameters(t *testing.T) {
 				a := h.run(t)
 				wanted := model.Args{Parameters: map[string]string{"k": "v", database.RestartParameter: "2"}}
 				a.must(t, step(1, model.OpSwitch, wanted))
-				if out := a.carry(t, step(2, model.OpStart, model.Args{})); out.Status != test.want {
+				if out := a.runToEnd(t, step(2, model.OpStart, model.Args{})); out.Status != test.want {
 					t.Fatalf("start: got %+v, want %s", out, test.want)
 				}
 				if running := a.service(t).Instance.Running; running != (test.want == model.StatusDone) {

@@ -50,7 +50,7 @@ func TestUpgradeServiceToVersion(t *testing.T) {
 		a.must(t, step(id+5, model.OpVerify, to))
 		other := to
 		other.RestartGeneration = 6
-		if out := a.carry(t, step(id+6, model.OpVerify, other)); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
+		if out := a.runToEnd(t, step(id+6, model.OpVerify, other)); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
 			t.Errorf("verify of another generation: got %+v, want it failed with the one that runs", out)
 		}
 		// A restarted agent adopts the running process and the settings that it was started with.
@@ -113,7 +113,7 @@ func TestOneStepAtATimePerService(t *testing.T) {
 			t.Errorf("running: got %v, want the drain alone", got)
 		}
 		a.Cancel(id, "timed out")
-		out := a.carry(t, step(id, model.OpDrain, model.Args{}))
+		out := a.runToEnd(t, step(id, model.OpDrain, model.Args{}))
 		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "the Raft leader cancelled the operation: timed out") {
 			t.Errorf("cancelled: got %+v", out)
 		}
@@ -128,7 +128,7 @@ func TestStepDeadline(t *testing.T) {
 		a := h.run(t)
 		id := a.follower(t, 1)
 		h.db.Takes(func(op model.Op) time.Duration { return 24 * time.Hour })
-		out := a.carry(t, step(id, model.OpDrain, model.Args{}))
+		out := a.runToEnd(t, step(id, model.OpDrain, model.Args{}))
 		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "the operation timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
 			t.Errorf("got %+v after %s, want it failed at its deadline", out, out.Ended.Sub(out.Began))
 		}
@@ -150,7 +150,7 @@ func TestHostErrorIsNotBlamedOnRelease(t *testing.T) {
 			{install.ErrRefused, nil},
 		} {
 			h.store.Fail(func(string, string) error { return tt.err })
-			out := a.carry(t, node(id, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("b"), Keep: 2}))
+			out := a.runToEnd(t, node(id, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("b"), Keep: 2}))
 			if out.Status != model.StatusFailed || !strings.Contains(out.Reason, tt.err.Error()) || !slices.Equal(out.Result.Blockers, tt.want) {
 				t.Errorf("got %+v, want it failed by %q with blockers %q", out, tt.err, tt.want)
 			}
@@ -225,13 +225,13 @@ func TestStartOfAProcessThatDies(t *testing.T) {
 		h := newHost(t)
 		h.db.Faults(database.Faults{NoStart: "cannot read the catalogue"})
 		a := h.run(t)
-		out := a.carry(t, step(1, model.OpStart, model.Args{}))
+		out := a.runToEnd(t, step(1, model.OpStart, model.Args{}))
 		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "cannot read the catalogue") || !strings.Contains(out.Reason, "exit-code") {
 			t.Errorf("got %+v, want it failed with its log and result", out)
 		}
 		h.db.Faults(database.Faults{Hang: true})
 		slow := step(2, model.OpStart, model.Args{})
-		if out := a.carry(t, slow); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "did not respond") {
+		if out := a.runToEnd(t, slow); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "did not respond") {
 			t.Errorf("start of a process that hangs: got %+v", out)
 		}
 	})
@@ -265,11 +265,11 @@ func TestFailedStartQuotesOnlyItsOwnOutput(t *testing.T) {
 		u := &talking{Units: d.Units, log: filepath.Join(t.TempDir(), "db.log"), says: "ready to accept connections\n"}
 		d.Units, d.Services[0].LogFile, d.Services[0].Log = u, u.log, nil
 		a := run(t, d)
-		if out := a.carry(t, step(1, model.OpStart, model.Args{})); !strings.HasSuffix(out.Reason, "last lines of the server log:\n"+strings.TrimSpace(u.says)) {
+		if out := a.runToEnd(t, step(1, model.OpStart, model.Args{})); !strings.HasSuffix(out.Reason, "last lines of the server log:\n"+strings.TrimSpace(u.says)) {
 			t.Errorf("the first start: got %q, want the end of its log", out.Reason)
 		}
 		u.says = ""
-		if out := a.carry(t, step(2, model.OpStart, model.Args{})); out.Status != model.StatusFailed || strings.Contains(out.Reason, "server log") {
+		if out := a.runToEnd(t, step(2, model.OpStart, model.Args{})); out.Status != model.StatusFailed || strings.Contains(out.Reason, "server log") {
 			t.Errorf("a start that said nothing: got %q, want no word of the one before", out.Reason)
 		}
 	})
@@ -282,12 +282,12 @@ func TestUnsupportedOperation(t *testing.T) {
 		a := h.run(t)
 		a.follower(t, 1)
 		a.must(t, step(10, model.OpCheckpoint, model.Args{}))
-		if out := a.carry(t, step(11, model.OpRewind, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, model.ErrUnsupported.Error()) {
+		if out := a.runToEnd(t, step(11, model.OpRewind, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, model.ErrUnsupported.Error()) {
 			t.Errorf("rewind: got %+v, want it failed as not supported", out)
 		}
 		unknown := step(12, model.OpStop, model.Args{})
 		unknown.Service = "other"
-		if out := a.carry(t, unknown); out.Status != model.StatusFailed {
+		if out := a.runToEnd(t, unknown); out.Status != model.StatusFailed {
 			t.Errorf("a step on a service that is not here: got %+v, want it failed", out)
 		}
 		if _, err := a.Run(node(13, model.OpVote, model.Args{})); !errors.Is(err, model.ErrInvalid) {
@@ -349,7 +349,7 @@ func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 				if got := b.Status().Running; len(got) > 0 {
 					t.Errorf("running before it is asked for again: got %v", got)
 				}
-				out := b.carry(t, s)
+				out := b.runToEnd(t, s)
 				if out.Status != test.want {
 					t.Errorf("got %+v, want %s", out, test.want)
 				}
@@ -425,7 +425,7 @@ func crashAt(t *testing.T, s model.Step, fault disk.Fault, at int) (crashed bool
 	if s.Op == model.OpDepart && b.Departed() != "" {
 		return crashed // it does not come up again
 	}
-	out := b.carry(t, s)
+	out := b.runToEnd(t, s)
 	synctest.Wait() // the exit follows the record
 	if out.Status == model.StatusRunning {
 		t.Errorf("got %+v, want an end", out)
@@ -482,7 +482,7 @@ func TestLostJournal(t *testing.T) {
 		b.end()
 
 		c := h.run(t) // the unknown outcome survives restarts
-		if out := c.carry(t, step(id+2, model.OpClone, model.Args{From: "p"})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
+		if out := c.runToEnd(t, step(id+2, model.OpClone, model.Args{From: "p"})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
 			t.Errorf("an unsafe step of unknown fate: got %+v, want it failed", out)
 		}
 		if got := h.db.Calls(model.OpClone); got != clones {
@@ -691,7 +691,7 @@ func TestWitness(t *testing.T) {
 			t.Errorf("selected: got %q", got)
 		}
 		a.must(t, node(3, model.OpExit, to))
-		if out := a.carry(t, node(4, model.OpSwitch, model.Args{Engine: model.AgentEngine, Version: "0.3.0"})); out.Status != model.StatusFailed {
+		if out := a.runToEnd(t, node(4, model.OpSwitch, model.Args{Engine: model.AgentEngine, Version: "0.3.0"})); out.Status != model.StatusFailed {
 			t.Errorf("switch to what is not staged: got %+v, want it failed", out)
 		}
 	})
@@ -725,9 +725,9 @@ func TestUnconfirmedAgentUpgrade(t *testing.T) {
 			state         model.State
 			open, arrived bool
 		}{
-			{"a state of before the switch", model.State{LastStep: 6, Rollout: &model.Rollout{Parts: part(model.PartComplete)}, Complete: complete("0.2.0")}, true, false},
-			{"while it is carried", model.State{LastStep: 9, Rollout: &model.Rollout{Passages: passage, Parts: part(model.PartOpen)}}, true, false},
-			{"it was carried", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartOpen)}}, true, true},
+			{"state older than the switch", model.State{LastStep: 6, Rollout: &model.Rollout{Parts: part(model.PartComplete)}, Complete: complete("0.2.0")}, true, false},
+			{"during its update", model.State{LastStep: 9, Rollout: &model.Rollout{Passages: passage, Parts: part(model.PartOpen)}}, true, false},
+			{"after its update", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartOpen)}}, true, true},
 			{"another is that of all", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartReverted)}, Complete: complete("0.1.0")}, true, true},
 			{"it is that of all", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartComplete)}, Complete: complete("0.2.0")}, false, false},
 		} {
@@ -794,11 +794,11 @@ func TestStatusChangeWakesWaiters(t *testing.T) {
 		default:
 			t.Error("a caller with an old Seq waits")
 		}
-		if out := a.carry(t, step(90, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitAbnormal ||
+		if out := a.runToEnd(t, step(90, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitAbnormal ||
 			out.Reason != "the previous process exited with exit-code 7" {
 			t.Errorf("started again: %+v, want it to say how it had ended", out)
 		}
-		if out := a.carry(t, step(91, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitNormal ||
+		if out := a.runToEnd(t, step(91, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitNormal ||
 			out.Reason != "" {
 			t.Errorf("started while it runs: %+v", out)
 		}
@@ -885,7 +885,7 @@ func TestVerifyWaitsForHealth(t *testing.T) {
 		h.db.Faults(database.Faults{})
 		a.must(t, s)
 		h.db.Faults(database.Faults{Unhealthy: "rebuilding an index"})
-		if out := a.carry(t, step(11, model.OpVerify, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "rebuilding an index") {
+		if out := a.runToEnd(t, step(11, model.OpVerify, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "rebuilding an index") {
 			t.Errorf("verify of what does not get healthy: got %+v", out)
 		}
 	})
@@ -907,11 +907,11 @@ func TestCandidateIsVerifiedWithoutPrimary(t *testing.T) {
 			t.Fatalf("cut off from its primary: got %+v, want it not healthy, and in a history", in)
 		}
 		a.must(t, step(10, model.OpVerify, model.Args{History: has.History, Position: has.Position}))
-		if out := a.carry(t, step(11, model.OpVerify, model.Args{History: has.History, Position: has.Position + 1})); out.Status != model.StatusFailed {
+		if out := a.runToEnd(t, step(11, model.OpVerify, model.Args{History: has.History, Position: has.Position + 1})); out.Status != model.StatusFailed {
 			t.Errorf("verify of what it does not hold: got %+v, want it failed", out)
 		}
 		rollout := model.Args{Engine: "fakedb", Version: "1.0", History: has.History, Position: has.Position}
-		if out := a.carry(t, step(12, model.OpVerify, rollout)); out.Status != model.StatusFailed {
+		if out := a.runToEnd(t, step(12, model.OpVerify, rollout)); out.Status != model.StatusFailed {
 			t.Errorf("verify of a version, not healthy: got %+v, want it failed", out)
 		}
 	})

@@ -11,16 +11,16 @@ import (
 	"ferryman/model"
 )
 
-// precious is a database with data that exists nowhere else.
-type precious struct{ dbhooks.Engine }
+// unsavedEngine is a database with data that exists nowhere else.
+type unsavedEngine struct{ dbhooks.Engine }
 
-func (p precious) Traits() model.Traits {
+func (p unsavedEngine) Traits() model.Traits {
 	t := p.Engine.Traits()
 	t.Ops = append(t.Ops, model.OpCheckpoint)
 	return t
 }
 
-func (p precious) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+func (p unsavedEngine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	if op == model.OpCheckpoint {
 		return model.Result{}, fmt.Errorf("%w: the disk is full", dbhooks.ErrOnlyCopy)
 	}
@@ -32,10 +32,10 @@ func TestStopIsRefusedIfDataWouldBeLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
 		d := h.deps()
-		d.Services[0].Engine = precious{h.db}
+		d.Services[0].Engine = unsavedEngine{h.db}
 		a := run(t, d)
 		a.follower(t, 1)
-		out := a.carry(t, step(10, model.OpStop, model.Args{}))
+		out := a.runToEnd(t, step(10, model.OpStop, model.Args{}))
 		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "keeps running") || !strings.Contains(out.Reason, "the disk is full") {
 			t.Errorf("got %+v, want it failed, with the reason", out)
 		}

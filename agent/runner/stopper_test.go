@@ -29,7 +29,7 @@ func TestEngineCanRefuseToStop(t *testing.T) {
 		a := run(t, d)
 		a.must(t, step(1, model.OpStart, model.Args{}))
 
-		out := a.carry(t, step(2, model.OpStop, model.Args{}))
+		out := a.runToEnd(t, step(2, model.OpStop, model.Args{}))
 		if out.Done() || !slices.Equal(out.Result.Blockers, reasons) || !a.service(t).Unit.Active {
 			t.Errorf("got %+v, want a failure with the engine's reasons and the unit still active", out)
 		}

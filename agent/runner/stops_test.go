@@ -112,10 +112,10 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 	})
 }
 
-// deaf is an engine whose fence reports success but does nothing.
-type deaf struct{ *stopping }
+// noopFenceEngine is an engine whose fence reports success but does nothing.
+type noopFenceEngine struct{ *stopping }
 
-func (e deaf) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+func (e noopFenceEngine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	if op == model.OpFence {
 		return model.Result{History: "h", Position: 1}, nil
 	}
@@ -128,11 +128,11 @@ func TestFenceFailsIfDatabaseStaysWritable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
 		deps := h.deps()
-		deps.Services[0].Engine = deaf{&stopping{Engine: h.db, units: h.units}}
+		deps.Services[0].Engine = noopFenceEngine{&stopping{Engine: h.db, units: h.units}}
 		a := run(t, deps)
 		id := a.follower(t, 1)
 		a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
-		out := a.carry(t, step(id+1, model.OpFence, model.Args{Epoch: 2}))
+		out := a.runToEnd(t, step(id+1, model.OpFence, model.Args{Epoch: 2}))
 		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "accepts writes") {
 			t.Errorf("the fence: got %+v, want that it failed, as the database accepts writes", out)
 		}

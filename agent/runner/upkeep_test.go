@@ -75,7 +75,7 @@ func TestUpkeepStep(t *testing.T) {
 			t.Errorf("got notes %q", out.Result.Notes)
 		}
 		stop := model.Upkeep{ID: "stop", Stops: true, Service: task.Service}
-		if out := a.carry(t, node(3, stop.Op(), model.Args{Upkeep: &stop})); out.Done() {
+		if out := a.runToEnd(t, node(3, stop.Op(), model.Args{Upkeep: &stop})); out.Done() {
 			t.Error("the server was stopped in spite of a blocker")
 		}
 		if got := a.pendingUpkeep(t); !slices.Equal(got, []string{"urgent", "stop"}) {

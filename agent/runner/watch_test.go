@@ -151,7 +151,7 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 			if in := r.service(t).Instance; in.Running || in.Unobservable != "" {
 				t.Errorf("stopped: got %+v, want it down", in)
 			}
-			if out := r.carry(t, step(12, model.OpStart, model.Args{})); out.Done() {
+			if out := r.runToEnd(t, step(12, model.OpStart, model.Args{})); out.Done() {
 				t.Error("the start succeeded although the server was never observed")
 			}
 			if s := r.service(t); !s.Up() || s.Instance.Running || s.Instance.Unobservable != "" {

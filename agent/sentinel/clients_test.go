@@ -168,7 +168,7 @@ func TestSlowSubscribers(t *testing.T) {
 	s, address := serve(t, sentinel.Config{})
 	s.Tell(of(2))
 	slow, quick := dial(t, address), dial(t, address)
-	for _, p := range []person{slow, quick} {
+	for _, p := range []inlineClient{slow, quick} {
 		p.says("subscribe +switch-master", "*3", "$9", "subscribe", "$14", "+switch-master", ":1")
 	}
 	dropped := make(chan bool)
@@ -187,9 +187,9 @@ func TestSlowSubscribers(t *testing.T) {
 			t.Fatalf("to tell the others took %v", took)
 		}
 		if i%2 == 1 {
-			quick.hears("another primary", "*3", "$7", "message", "$14", "+switch-master", "$48", "mymaster n2.example.com 6379 n3.example.com 6379")
+			quick.expectLines("another primary", "*3", "$7", "message", "$14", "+switch-master", "$48", "mymaster n2.example.com 6379 n3.example.com 6379")
 		} else if i > 0 {
-			quick.hears("another primary", "*3", "$7", "message", "$14", "+switch-master", "$48", "mymaster n3.example.com 6379 n2.example.com 6379")
+			quick.expectLines("another primary", "*3", "$7", "message", "$14", "+switch-master", "$48", "mymaster n3.example.com 6379 n2.example.com 6379")
 		}
 	}
 	quick.says("ping", "*2", "$4", "pong", "$0", "")

@@ -53,14 +53,14 @@ func serve(t *testing.T, cfg sentinel.Config) (s *sentinel.Server, address strin
 	return s, ln.Addr().String()
 }
 
-// person is a client that types inline commands.
-type person struct {
+// inlineClient is a client that types inline commands.
+type inlineClient struct {
 	t     *testing.T
 	conn  net.Conn
 	lines *bufio.Reader
 }
 
-func dial(t *testing.T, address string) person {
+func dial(t *testing.T, address string) inlineClient {
 	t.Helper()
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -68,11 +68,11 @@ func dial(t *testing.T, address string) person {
 	}
 	t.Cleanup(func() { conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
-	return person{t, conn, bufio.NewReader(conn)}
+	return inlineClient{t, conn, bufio.NewReader(conn)}
 }
 
-// hears checks that the next lines are the given ones.
-func (p person) hears(what string, want ...string) {
+// expectLines checks that the next lines are the given ones.
+func (p inlineClient) expectLines(what string, want ...string) {
 	p.t.Helper()
 	for _, w := range want {
 		got, err := p.lines.ReadString('\n')
@@ -83,12 +83,12 @@ func (p person) hears(what string, want ...string) {
 }
 
 // says sends a line and checks the reply.
-func (p person) says(line string, want ...string) {
+func (p inlineClient) says(line string, want ...string) {
 	p.t.Helper()
 	if _, err := io.WriteString(p.conn, line+"\r\n"); err != nil {
 		p.t.Fatal(err)
 	}
-	p.hears(line, want...)
+	p.expectLines(line, want...)
 }
 
 func TestCommandReplies(t *testing.T) {

@@ -23,7 +23,7 @@ import (
 	"ferryman/model"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // serve runs a server and returns it with its base URL.
 func serve(t *testing.T) (*telemetry.Server, string) {

@@ -83,7 +83,7 @@ func TestTally(t *testing.T) {
 			{Rollout: turned(now, later, model.PartReverting)},
 			{Rollout: turned(now, later, model.PartReverted)},
 		}, map[string]float64{"ferryman_events_total rollout": 1, "ferryman_rollbacks_total database failed": 1}},
-		{"a person turns two back", []model.State{
+		{"an operator rolls back two parts", []model.State{
 			{Rollout: turned(now, later, model.PartReverting), Events: []model.Event{event(1, later, "request", false)}},
 			{Rollout: turned(later, later, model.PartReverting)},
 		}, map[string]float64{"ferryman_events_total request": 1, "ferryman_rollbacks_total database asked": 2}},

@@ -89,13 +89,13 @@ func suite(program string) conformance.Suite {
 		PutElsewhere: func(ctx context.Context, cfg dbhooks.Config, key, value string) error {
 			return putInto(ctx, cfg, 9, key, value)
 		},
-		AfterSwitchovers: noFullCopies,
+		AfterSwitchovers: checkNoFullResyncs,
 	}
 }
 
-// noFullCopies checks that planned switchovers need only partial resyncs. The two full resyncs are
-// the initial clones.
-func noFullCopies(t *testing.T, configs []dbhooks.Config) {
+// checkNoFullResyncs checks that planned switchovers need only partial resyncs. The two full
+// resyncs are the initial clones.
+func checkNoFullResyncs(t *testing.T, configs []dbhooks.Config) {
 	t.Helper()
 	for i, cfg := range configs {
 		c := client(cfg)
@@ -264,10 +264,10 @@ func TestDemotedPrimaryDisconnectsClients(t *testing.T) {
 		do(next, model.OpPromote, model.Args{Epoch: in.Epoch + 1})
 		do(old, model.OpFollow, model.Args{Epoch: in.Epoch + 1, From: configs[1].Address})
 		if err := writer.Ping(ctx).Err(); err == nil {
-			t.Error("a client of before: got an answer, want its connection closed")
+			t.Error("existing client: got an answer, want its connection closed")
 		}
 		if got, err := listener.Receive(ctx); err == nil {
-			t.Errorf("a subscriber of before: got %v, want its connection closed", got)
+			t.Errorf("existing subscriber: got %v, want its connection closed", got)
 		}
 	})
 }

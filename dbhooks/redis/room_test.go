@@ -19,9 +19,9 @@ import (
 	"ferryman/model"
 )
 
-// sparing wraps the server so that it ignores SIGXFSZ. A file size limit then simulates a full disk
-// for that process.
-func sparing(t *testing.T) (program string) {
+// ignoringSIGXFSZ wraps the server so that it ignores SIGXFSZ. A file size limit then simulates a
+// full disk for that process.
+func ignoringSIGXFSZ(t *testing.T) (program string) {
 	t.Helper()
 	program = filepath.Join(t.TempDir(), "redis-server")
 	script := "#!/bin/sh\ntrap '' XFSZ\nexec '" + server(t) + "' \"$@\"\n"
@@ -42,7 +42,7 @@ func limitFiles(t *testing.T, pid int, length uint64) {
 // it cannot persist.
 func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 	t.Parallel()
-	conformance.WithCluster(t, suite(sparing(t)), 2, func(configs []dbhooks.Config) {
+	conformance.WithCluster(t, suite(ignoringSIGXFSZ(t)), 2, func(configs []dbhooks.Config) {
 		const setting = "replica-ignore-disk-write-errors"
 		ctx, e := timeout(t), redis.New(configs[1])
 		c, primary := client(configs[1]), client(configs[0])
@@ -208,7 +208,7 @@ func TestPrimaryWithUnpersistedDataIsNotStopped(t *testing.T) {
 // fenced.
 func TestServerWithFullDiskIsAlive(t *testing.T) {
 	t.Parallel()
-	conformance.WithCluster(t, suite(sparing(t)), 1, func(configs []dbhooks.Config) {
+	conformance.WithCluster(t, suite(ignoringSIGXFSZ(t)), 1, func(configs []dbhooks.Config) {
 		ctx, e, c := timeout(t), redis.New(configs[0]), client(configs[0])
 		defer c.Close()
 		in, err := e.Status(ctx)

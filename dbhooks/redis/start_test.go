@@ -67,7 +67,7 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 		})
 	}
 
-	t.Run("a log that a person turned off", func(t *testing.T) {
+	t.Run("AOF disabled by an operator", func(t *testing.T) {
 		t.Parallel()
 		cfg, _ := byHand(t, program)
 		e := redis.New(cfg)

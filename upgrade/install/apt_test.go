@@ -156,7 +156,7 @@ func (d *debian) Run(ctx context.Context, dir, program string, args ...string) (
 	case program == "apt-mark":
 		d.held = args[1:]
 	default:
-		return "", errors.New("nobody thought of " + line)
+		return "", errors.New("unexpected command " + line)
 	}
 	return "", nil
 }
@@ -295,7 +295,7 @@ func TestPackagesOfOneSourceAreSwitchedTogether(t *testing.T) {
 // hosts lists the failures below that are the fault of the host or its repositories, not of the
 // release.
 var hosts = []string{"a lock", "a broken dpkg", "a broken database", "no room", "sources that do not answer", "a source without the file", "another package that lacks something",
-	"no way back", "a version that nobody offers", "a package that nobody offers", "nobody offers it"}
+	"no rollback", "a version that nobody offers", "a package that nobody offers", "nobody offers it"}
 
 func unready(err error) bool { return errors.As(err, new(install.NotReady)) }
 
@@ -322,7 +322,7 @@ func TestAptStagingErrors(t *testing.T) {
 		"no room":          {func(d *debian) { d.room = 1 << 20 }, "not enough disk space"},
 		"a removal":        {func(d *debian) { d.simulates = inst + "Remv redis-sentinel [7]\n" }, "would remove redis-sentinel"},
 		"another's change": {func(d *debian) { d.simulates = inst + "Inst libc6 [2.36] (2.37 Debian)\n" }, "the installation would also change unrelated packages (libc6 2.36 → 2.37"},
-		"a need that bars the way back": {func(d *debian) {
+		"a dependency that blocks the rollback": {func(d *debian) {
 			d.offered["redis-common=2"] = nil
 			d.simulates = inst + "Inst redis-common (2 Debian)\n"
 			d.beside = "Inst redis-common (2 Debian)\nInst redis-tools [" + older + "] (" + newer + " Debian)\n"
@@ -339,7 +339,7 @@ func TestAptStagingErrors(t *testing.T) {
 			d.fails = map[string]string{"apt-get install -s": "E: Unmet dependencies. Try 'apt --fix-broken install' with no packages (or specify a solution)."}
 		}, "run apt-get -f install first"},
 		"a conflict": {func(d *debian) { d.fails = map[string]string{"apt-get install -s": "unmet dependencies"} }, "unmet dependencies"},
-		"no way back": {func(d *debian) {
+		"no rollback": {func(d *debian) {
 			delete(d.offered, "redis-tools="+older)
 			d.fails = map[string]string{"dpkg-repack": "no such file"}
 		}, "a rollback would be impossible"},
@@ -374,7 +374,7 @@ func TestAptStagingUsesLocalPackages(t *testing.T) {
 			delete(d.offered, "redis-server="+newer)
 			d.fails = map[string]string{"apt-get update": "E: Some index files failed to download."}
 		}, 2},
-		"sources that are asked anew": {func(d *debian) {
+		"refreshed repositories": {func(d *debian) {
 			d.later = map[string]map[string]string{"redis-server=" + newer: d.offered["redis-server="+newer]}
 			delete(d.offered, "redis-server="+newer)
 		}, 2},
@@ -471,7 +471,7 @@ func TestAptSwitchErrors(t *testing.T) {
 			d.fails = map[string]string{"apt-get install --no-remove": "dpkg: error"}
 		}, "dpkg: error"},
 		"no change": {func(_ *testing.T, d *debian, _ install.Manager) { d.simulates = "nothing\n" }, "apt would do nothing"},
-		"not mended": {func(_ *testing.T, d *debian, _ install.Manager) {
+		"not repaired": {func(_ *testing.T, d *debian, _ install.Manager) {
 			d.audit, d.fails = "broken", map[string]string{"dpkg --configure": "no"}
 		}, "automatic repair failed"},
 		"hold failed": {func(_ *testing.T, d *debian, _ install.Manager) { d.fails = map[string]string{"apt-mark": "read-only"} }, "read-only"},
@@ -511,7 +511,7 @@ func TestInterruptedAptSwitchIsRepaired(t *testing.T) {
 	}
 	d.audit, d.halves = "libc6 is in a mess", []string{"libc6"}
 	if err := a.Switch(t.Context(), server(newer)); err == nil || !strings.Contains(err.Error(), "run dpkg --configure -a") || d.installed["redis-server"] != older {
-		t.Errorf("another's: got %v, and the host has %v; want it left to a person", err, d.installed)
+		t.Errorf("another's: got %v, and the host has %v; want it left to the operator", err, d.installed)
 	}
 }
 

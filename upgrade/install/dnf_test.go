@@ -197,7 +197,7 @@ func (r *redhat) Run(ctx context.Context, _, program string, args ...string) (st
 			}
 		}
 	default:
-		return "", errors.New("nobody thought of " + line)
+		return "", errors.New("unexpected command " + line)
 	}
 	return "", nil
 }
@@ -323,8 +323,8 @@ func TestRpmsAreRefused(t *testing.T) {
 		"not signed":        {func(r *redhat) { r.fails = map[string]string{"rpmkeys": "NOT OK"} }, "not signed by a key that rpm trusts"},
 		"signed by nobody":  {func(r *redhat) { r.offer("db", "7-2", "unsigned") }, "not signed by a key that rpm trusts: "},
 		"rpm would not":     {func(r *redhat) { r.fails = map[string]string{"rpm --test": "conflicts with lib"} }, "conflicts with lib"},
-		"no way back":       {func(r *redhat) { delete(r.offered["db-tools"], "7-1") }, "a rollback would be impossible"},
-		"what bars the way back": {func(r *redhat) {
+		"no rollback":       {func(r *redhat) { delete(r.offered["db-tools"], "7-1") }, "a rollback would be impossible"},
+		"rollback is blocked": {func(r *redhat) {
 			r.offer("new", "1-1", "bars db = 7-2 is needed by new-1-1")
 			r.brings = []string{"new-1-1"}
 		}, "a rollback to db 7-1 would be impossible because it conflicts with dependencies of the new version: the package cannot be installed with its dependencies: rpm --test: exit status 1: db = 7-2 is needed by new-1-1"},
@@ -383,7 +383,7 @@ func TestInterruptedRpmIsReinstalled(t *testing.T) {
 		n := len(r.ran)
 		must(t, m.Switch(t.Context(), db(next)))
 		if !strings.Contains(strings.Join(r.ran[n:], "\n"), "SYSTEMD_OFFLINE") {
-			t.Errorf("%s was not installed anew", next)
+			t.Errorf("%s was not reinstalled", next)
 		}
 		if now, err := m.Tool.Installed(t.Context(), "db"); err != nil || now != next {
 			t.Errorf("afterwards: got %q, %v", now, err)

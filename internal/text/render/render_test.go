@@ -13,7 +13,7 @@ import (
 	"ferryman/model"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // TestGolden compares the output with manually reviewed golden files.
 func TestGolden(t *testing.T) {
