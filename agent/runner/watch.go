@@ -342,6 +342,23 @@ func (w *watcher) previousPositions(i model.Instance) (before *model.Place, earl
 	return &last, earlier
 }
 
+// startTime returns when an active unit started, but no time after it was first seen running. A
+// clock that is set back after the start, as by NTP at boot, would otherwise make every later step
+// seem to predate the process.
+func (w *watcher) startTime(st systemd.UnitStatus) time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	seen := time.Now()
+	if last := w.unit; last.Active && last.StartID != "" && last.StartID == st.StartID && !last.Since.IsZero() &&
+		last.Since.Before(seen) {
+		seen = last.Since
+	}
+	if st.Since.After(seen) {
+		return seen
+	}
+	return st.Since
+}
+
 // observeUnit queries the service manager and records the target of a start that is not yet in the
 // journal. Every start runs the selected target, whoever initiated it, and the selection changes
 // only after an observation.
@@ -356,6 +373,9 @@ func (w *watcher) observeUnit(ctx context.Context) (model.UnitState, string) {
 		return w.unit, fmt.Sprintf("could not get the state of unit %s: %v", name, err)
 	}
 	unit := model.UnitState{Active: st.Active, StartID: st.StartID, Since: st.Since, Result: st.Ending()}
+	if st.Active {
+		unit.Since = w.startTime(st)
+	}
 	if !st.Active && st.Result == systemd.ResultUnknown {
 		// The process died together with the agent, as when a container is killed. Treat that like
 		// a reboot, which also clears the start ID, and not as a crash.

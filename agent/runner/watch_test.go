@@ -382,3 +382,32 @@ func TestStreamedFromLastsAsLongAsTheProcess(t *testing.T) {
 		}
 	})
 }
+
+// startedInFuture reports start times by a clock that has since been set back by an hour.
+type startedInFuture struct {
+	runner.Units
+	since time.Time
+}
+
+func (u startedInFuture) Status(ctx context.Context, name string) (systemd.UnitStatus, error) {
+	st, err := u.Units.Status(ctx, name)
+	st.Since = u.since
+	return st, err
+}
+
+func TestStartTimeStaysBeforeLaterStepsAfterAClockStep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		deps := newHost(t).deps()
+		deps.Units = startedInFuture{deps.Units, time.Now().Add(time.Hour)}
+		a := run(t, deps)
+		a.follower(t, 1)
+		followed := time.Now()
+		for range 2 { // before and after the clock has caught up
+			time.Sleep(40 * time.Minute)
+			if since := a.service(t).Unit.Since; since.IsZero() || since.After(followed) {
+				t.Errorf("the unit started at %s, and its last step ended at %s", since, followed)
+			}
+		}
+	})
+}
