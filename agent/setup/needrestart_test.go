@@ -13,7 +13,8 @@ import (
 )
 
 // listRestarts runs needrestart in list mode, with the image $1's files in conf.d. In its
-// namespaces it sees one outdated process and no systemd, so it asks a hook for the process's units.
+// namespaces it sees one outdated process and no systemd, so it asks a hook for the process's
+// units.
 const listRestarts = `mount -t tmpfs none /run
 mount -t tmpfs none /etc/init.d
 for unit in $("$1/hooks/units"); do touch "/etc/init.d/${unit#RC|}"; done

@@ -214,7 +214,8 @@ func parseTime(m []string) (time.Time, error) {
 	return time.Parse(time.RFC3339, m[1]+"T"+m[2]+seconds+strings.ToUpper(zone))
 }
 
-// Fields returns the fields of the struct v by key, including those of nested structs ("node.name").
+// Fields returns the fields of the struct v by key, including those of nested structs
+// ("node.name").
 func Fields(v reflect.Value, tag string) map[string]reflect.Value {
 	all := map[string]reflect.Value{}
 	for field, value := range v.Fields() {

@@ -88,7 +88,8 @@ func awaitFailover(
 	return nil
 }
 
-// failoverWaitReason returns the planner's reason why a requested failover has not finished, or nil.
+// failoverWaitReason returns the planner's reason why a requested failover has not finished, or
+// nil.
 func failoverWaitReason(r model.Report) error {
 	for _, w := range r.Decision.Waits {
 		if w.Rule == model.RulePrimary {
