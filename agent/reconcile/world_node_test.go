@@ -140,7 +140,7 @@ func serviceOf(n *simNode) model.Service {
 	return model.Service{Slot: "db", Engine: "demodb", Address: n.address()}
 }
 
-// run is RunStep: it starts the attempt or returns its record.
+// run simulates RunStep: it starts the attempt or returns its record.
 func (w *world) run(n *simNode, st model.Step) {
 	if _, done := n.journal[st.ID]; done && w.plant != noJournal || w.raft[n.id] == "" {
 		return // a node outside the Raft group cannot read the step

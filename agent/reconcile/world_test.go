@@ -26,7 +26,7 @@ type world struct {
 	lastTrouble time.Time
 	term        uint64
 	view        model.View
-	byStep      map[uint64]time.Time // leader operations under way, by when they end
+	byStep      map[uint64]time.Time // when each running leader operation ends
 
 	seed, timing       uint64
 	pcg                *rand.PCG  // the source of rng
@@ -46,8 +46,8 @@ type world struct {
 	hosts   []pendingHost
 	made    int
 	minimal bool
-	inPlace bool // what is rolled out has to reach the primary first
-	results bool // units tell how their processes ended
+	inPlace bool // the rollout must update the primary first
+	results bool // systemd units report how their processes exited
 
 	writes   int
 	acked    []int
@@ -58,7 +58,8 @@ type world struct {
 	verbose  bool
 	plant    bug // a planted bug; empty for none
 	decision model.Decision
-	// decided is when that was made, and decidedAt the same for each step. Its commit can be slow.
+	// decided is the time of the last decision, and decidedAt that of each step. Commits can be
+	// slow.
 	decided   time.Time
 	decidedAt map[uint64]time.Time
 
@@ -216,7 +217,7 @@ func (w *world) ask(r model.Request) bool {
 	return w.commit(state.Command{Request: &r})
 }
 
-// publish makes the document the desired state.
+// publish commits w.doc as the desired state.
 func (w *world) publish() {
 	w.docs++
 	if w.plant == largerBudget {
@@ -235,7 +236,7 @@ func (w *world) publish() {
 	w.doc.ConfirmShrink = w.doc.Nodes
 }
 
-// elect keeps a leader as long as a majority of voters can talk.
+// elect keeps a leader as long as a majority of the voters is connected.
 func (w *world) elect() {
 	if w.auto {
 		w.electAmong()
@@ -466,8 +467,8 @@ func (w *world) turn(step time.Duration) {
 	w.check()
 }
 
-// write is the client. A write is acknowledged once a replica has it, or at once if replication is
-// asynchronous or there is no replica.
+// write simulates a client. A write is acknowledged once a replica has it, or at once if
+// replication is asynchronous or there is no replica.
 func (w *world) write() {
 	for _, n := range w.nodes {
 		d := &n.db

@@ -84,7 +84,7 @@ func commands(lines ...string) (events []event) {
 	return events
 }
 
-// onEachNode returns an event for each node. The name has a verb for the node's name.
+// onEachNode returns an event for each node. name is a format string for the node's name.
 func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool) (events []event) {
 	for _, n := range nodes {
 		events = append(events, event{fmt.Sprintf(name, names[n]), excuses, func(c *cluster) bool {

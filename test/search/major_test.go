@@ -240,7 +240,7 @@ func (c *cluster) whyMajorUnfinished() string {
 	return ""
 }
 
-// excuseMajorChange allows for what a desired state with version may lead to.
+// excuseMajorChange records the outcomes that publishing version makes acceptable.
 func (c *cluster) excuseMajorChange(version string) {
 	// The version may need an approval, or the end of a reserve, or be older than the data by then.
 	if c.majorPolicy.Approve != majorOf(version) || c.state.Major.In(model.MajorUndoing, model.MajorUndone, model.MajorChecking) {

@@ -72,7 +72,7 @@ type cluster struct {
 	failure *failure
 }
 
-// An excuse is a past event that permits a worse result.
+// An excuse records a past event that makes an otherwise forbidden outcome acceptable.
 type excuse int
 
 const (

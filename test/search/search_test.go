@@ -18,7 +18,7 @@ var (
 	searchFull  = flag.Bool("search.full", false, "print every step of a trace, with its time")
 )
 
-// The bounds.
+// The bounds on the size of the search.
 const (
 	quick = 1 + iota
 	core
