@@ -166,7 +166,7 @@ var table = []stage{
 	{name: "control groups", covers: hostCode, suite: suite{packages: "./systemd"}, tests: ".*Cgroup.*", needs: "root"},
 	// The skipped test needs a real disk, and runs in the unit stage.
 	{name: "a host with systemd", covers: hostCode, suite: insideHost("./systemd"), skip: "StopWaitsForWhatIsWritten"},
-	{name: "the journal of a host", covers: fleetCode, suite: insideHost("./agent/telemetry"), tests: "TheJournalOfAHost"},
+	{name: "the journal of a host", covers: fleetCode, suite: insideHost("./agent/telemetry"), tests: "EntriesAreSearchableInSystemJournal"},
 	{name: "demo", covers: commandCode + "demo|sandbox", script: "scripts/lab/demo demodb redis", needs: "redis-releases"},
 	{name: "the lab itself", covers: "^scripts/lab/", suite: suite{packages: "./scripts/lab"}, needs: "image",
 		env: "FERRYMAN_LAB_ITSELF=1 LAB_CGROUP="},

@@ -29,7 +29,7 @@ func glossaryTables(t *testing.T) map[string]string {
 	found := map[string]terms{
 		"waits": findCodes(t, `\b(?:wait|Closed)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
 			"agent/plan", "agent/reconcile", "upgrade"),
-		"events":     findCodes(t, `\.event\(`, "agent/state"),
+		"events":     findCodes(t, `\.Event\(`, "agent/state", "agent/state/internal/*"),
 		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "model"),
 		"operations": findCodes(t, `\bOp =`, "model"),
 		"traits":     jsonFields(model.Traits{}),
@@ -66,7 +66,8 @@ func glossaryTables(t *testing.T) map[string]string {
 // a code has no comment or is never emitted.
 func eventCodeRows(t *testing.T) (rows string) {
 	source := fileText(t, repoRoot+"model/event_codes.go")
-	emitters := strings.Join(slices.Collect(maps.Values(repoFiles(t, "agent/state/*.go"))), "")
+	emitters := strings.Join(slices.Collect(maps.Values(repoFiles(t, "agent/state/*.go"))), "") +
+		strings.Join(slices.Collect(maps.Values(repoFiles(t, "agent/state/internal/*/*.go"))), "")
 	declaration := regexp.MustCompile(`(?:// (.*)\n)?\t(\w+) EventCode = "(.*)"`)
 	for _, m := range declaration.FindAllStringSubmatch(source, -1) {
 		meaning, name, code := m[1], m[2], m[3]

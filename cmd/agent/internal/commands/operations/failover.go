@@ -120,7 +120,7 @@ func checkFailoverAllowed(r model.Report, req model.Request) error {
 				"it and accept possible data loss, add --primary-is-dead", model.ErrRefused, primary.Name, in.Unobservable)
 		}
 		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
-			"use `ferryman switchover` to replace it without data loss", model.ErrRefused, primary.Name)
+			"use `ferryman switchover` to replace it with a replica that has caught up", model.ErrRefused, primary.Name)
 	}
 	if req.Node == "" {
 		return nil
