@@ -234,8 +234,9 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	failure, pause := haltingFailure(c, s), upgrade.Paused(c.State, model.PartProgress{})
 	switch why := topology.WhyNotSettled(c); {
 	case able && failure != nil:
-		p.wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; fix the cause, then run "+
-			"`ferryman restart`: the next attempt begins once every data node has restarted", model.Brief(failure.Reason))
+		p.wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; a data node may fail to start "+
+			"until that table is rebuilt (ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY), so do that first, fix the cause, "+
+			"then run `ferryman restart`", model.Brief(failure.Reason))
 	case !pause.Open():
 		p.wait(pause.Code, "", "%s later: %s", task, pause.Reason)
 	case why != "":

@@ -10,7 +10,7 @@ import (
 
 func TestRedistributionIsRetriedOnlyIfSafe(t *testing.T) {
 	t.Parallel()
-	const retry, stop = "redistribute n6", "out of undo space; fix the cause, then run `ferryman restart`"
+	const retry, stop = "redistribute n6", "out of undo space; a data node may fail to start"
 	attempt := func(x *sit, host string, status model.OutcomeStatus, blockers ...string) *sit {
 		o := model.Outcome{Status: status, Reason: "out of undo space", Result: model.Result{Blockers: blockers}}
 		return x.ended(model.OpRedistribute, host, o, func(st *model.Step) {
