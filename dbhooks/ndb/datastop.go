@@ -201,7 +201,7 @@ func (d *dataNode) checkExcluded(ctx context.Context, v snapshot, id int) error 
 		return blocked("no management node has contact with the data node, which may still be serving: " + err.Error())
 	}
 	if slices.ContainsFunc(tables[0], func(r row) bool {
-		return r.number("node_id") == id || r.number("left_node") == id || r.number("right_node") == id
+		return r.Number("node_id") == id || r.Number("left_node") == id || r.Number("right_node") == id
 	}) {
 		return blocked("the data node is serving, but no management node has contact with it")
 	}

@@ -72,7 +72,7 @@ func (m *managementNode) findIgnoredNode(ctx context.Context, v snapshot) int {
 	}
 	tables, err := m.readTables(ctx, v, "membership")
 	for _, p := range reachable {
-		if err == nil && slices.ContainsFunc(tables[0], func(r row) bool { return r.number("node_id") == p.ID }) {
+		if err == nil && slices.ContainsFunc(tables[0], func(r row) bool { return r.Number("node_id") == p.ID }) {
 			return p.ID
 		}
 	}

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 // The management protocol does not show the arbitrator, the connections between other nodes, or
@@ -17,16 +17,7 @@ import (
 const selectTimeout = 30 * time.Second
 
 // row is a row of an ndbinfo table, by column name.
-type row map[string]string
-
-// number returns -1 for a column that is missing.
-func (r row) number(column string) int {
-	n, err := strconv.Atoi(r[column])
-	if err != nil {
-		return -1
-	}
-	return n
-}
+type row = sqlrow.Row
 
 // selectAll returns the rows of each table. It reads all in one run, because connecting is slow.
 // The last table must not be empty.
@@ -101,8 +92,8 @@ func parseTables(text string) (tables [][]row) {
 // can stop all the others.
 func missingArbitrator(membership []row) string {
 	for _, r := range membership {
-		if r.number("arbitrator") <= 0 || r.number("arb_connected") != 1 {
-			return fmt.Sprintf("data node %d is not connected to an arbitrator", r.number("node_id"))
+		if r.Number("arbitrator") <= 0 || r.Number("arb_connected") != 1 {
+			return fmt.Sprintf("data node %d is not connected to an arbitrator", r.Number("node_id"))
 		}
 	}
 	return ""
@@ -121,7 +112,7 @@ func disagreement(membership []row, status mgm.Status) string {
 			}
 		}
 		for _, column := range []string{"node_id", "left_node", "right_node"} {
-			members[r.number(column)] = true
+			members[r.Number(column)] = true
 		}
 	}
 	for _, n := range status.OfType(mgm.Data) {
@@ -138,7 +129,7 @@ func disagreement(membership []row, status mgm.Status) string {
 func schemaChange(operations []row) string {
 	const systab0, readExclusive = 2, 3
 	for _, r := range operations {
-		if r.number("tableid") == systab0 && r.number("op") == readExclusive {
+		if r.Number("tableid") == systab0 && r.Number("op") == readExclusive {
 			return "a schema change is running, and a data node cannot start until it has finished"
 		}
 	}
@@ -151,8 +142,8 @@ func connectedLinks(transporters []row) map[[2]int]bool {
 	const connected = 0
 	links := map[[2]int]bool{}
 	for _, r := range transporters {
-		if r.number("connection_status") == connected {
-			links[[2]int{r.number("node_id"), r.number("remote_node_id")}] = true
+		if r.Number("connection_status") == connected {
+			links[[2]int{r.Number("node_id"), r.Number("remote_node_id")}] = true
 		}
 	}
 	return links

@@ -61,7 +61,7 @@ func TestRealTwoHosts(t *testing.T) {
 	c.step("the heartbeat ring leaves the two hosts from nodes of different groups")
 	next := map[int]int{}
 	for _, r := range c.table(1, "membership") {
-		next[r.number("node_id")] = r.number("right_node")
+		next[r.Number("node_id")] = r.Number("right_node")
 	}
 	if got, want := fmt.Sprint(next), fmt.Sprint(map[int]int{3: 1, 1: 2, 2: 4, 4: 3}); got != want {
 		t.Errorf("the nodes send their heartbeats to %s, want %s", got, want)
@@ -108,7 +108,7 @@ func TestRealReplacedManagementNodeReturns(t *testing.T) {
 	c.step("no data node stops while two management nodes have one ID")
 	c.await(func() error {
 		if !slices.ContainsFunc(c.table(1, "transporters"), func(r row) bool {
-			return r.number("remote_node_id") == 49 && r.number("connection_status") == 0
+			return r.Number("remote_node_id") == 49 && r.Number("connection_status") == 0
 		}) {
 			return errors.New("no data node has connected to the old host")
 		}

@@ -14,6 +14,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/model"
 )
 
@@ -267,7 +268,7 @@ func TestRealFullTable(t *testing.T) {
 			t.Errorf("DataMemory is half empty, but: %s", readOnly())
 		}
 		_, err := c.db().Exec("INSERT INTO shop.big VALUES " + strings.Repeat(", (UUID_SHORT(), REPEAT('x', 8000))", 10)[1:])
-		if number := errorNumber(err); number == erRecordFileFull {
+		if number := sqlrow.ErrorNumber(err); number == erRecordFileFull {
 			break
 		} else if number != 1297 { // a temporary error
 			must(t, err)

@@ -75,7 +75,7 @@ func TestRealTLS(t *testing.T) {
 
 	c.step("the data nodes' connections are encrypted")
 	for _, r := range c.table(1, "transporters") {
-		if r.number("connection_status") == 0 && r.number("encrypted") != 1 {
+		if r.Number("connection_status") == 0 && r.Number("encrypted") != 1 {
 			t.Errorf("not encrypted: %v", r)
 		}
 	}

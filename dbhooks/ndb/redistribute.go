@@ -9,6 +9,7 @@ import (
 
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -88,19 +89,14 @@ func (s *sqlNode) steadyGroups(ctx context.Context) (int, error) {
 
 // listTables returns the quoted names of the tables that are on fewer than the given groups.
 func listTables(ctx context.Context, db *sql.DB, groups int) (names []string, err error) {
-	rows, err := db.QueryContext(ctx, unevenTables, groups)
+	rows, err := sqlrow.Query(ctx, db, unevenTables, groups)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the tables to reorganize: %w", err)
 	}
-	defer rows.Close()
-	for rows.Next() {
-		var schema, table string
-		if err := rows.Scan(&schema, &table); err != nil {
-			return nil, err
-		}
-		names = append(names, sqlobjects.QuoteName(schema)+"."+sqlobjects.QuoteName(table))
+	for _, r := range rows {
+		names = append(names, sqlobjects.QuoteName(r["table_schema"])+"."+sqlobjects.QuoteName(r["table_name"]))
 	}
-	return names, rows.Err()
+	return names, nil
 }
 
 // reorganize moves a table's rows to the new node groups, and then frees their old space.
@@ -125,13 +121,13 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, rema
 
 	_, err = conn.ExecContext(ctx, "ALTER TABLE "+table+" ALGORITHM=INPLACE, REORGANIZE PARTITION")
 	const erLockWaitTimeout = 1205
-	if errorNumber(err) == erLockWaitTimeout {
+	if sqlrow.ErrorNumber(err) == erLockWaitTimeout {
 		return blocked("a transaction or another schema change is using table " + table)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot reorganize table %s: %w", table, err)
 	}
-	if _, err = conn.ExecContext(ctx, "OPTIMIZE TABLE "+table); errorNumber(err) != 0 {
+	if _, err = conn.ExecContext(ctx, "OPTIMIZE TABLE "+table); sqlrow.ErrorNumber(err) != 0 {
 		return nil // the space is reused by later inserts instead
 	}
 	return err

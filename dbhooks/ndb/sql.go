@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
@@ -106,13 +106,6 @@ func (s *sqlNode) Close() error {
 	return pool.Close()
 }
 
-func errorNumber(err error) int {
-	if refusal, ok := errors.AsType[*mysql.MySQLError](err); ok {
-		return int(refusal.Number)
-	}
-	return 0
-}
-
 func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	v, err := s.statusSnapshot()
 	if err != nil {
@@ -129,7 +122,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 		in.CannotClone = s.whyCannotClone(v)
 	}
 	status, err := globalStatus(ctx, db)
-	switch number := errorNumber(err); {
+	switch number := sqlrow.ErrorNumber(err); {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist), number == erServerShutdown:
 		in.Reason = "mysqld is not accepting connections"
 		return in, nil
@@ -195,21 +188,13 @@ func (s *sqlNode) isConnected(ctx context.Context, v snapshot) bool {
 
 // globalStatus returns the counters that describe the server's connections.
 func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
-	rows, err := db.QueryContext(ctx, "SHOW GLOBAL STATUS WHERE Variable_name IN "+
+	rows, err := sqlrow.Query(ctx, db, "SHOW GLOBAL STATUS WHERE Variable_name IN "+
 		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes', 'Ndb_metadata_excluded_count', 'Threads_connected')")
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
 	status := map[string]int{}
-	for rows.Next() {
-		var name, value string
-		if err := rows.Scan(&name, &value); err != nil {
-			return nil, err
-		}
-		status[name], _ = strconv.Atoi(value)
+	for _, r := range rows {
+		status[r["variable_name"]] = max(0, r.Number("value"))
 	}
-	return status, rows.Err()
+	return status, err
 }
 
 // whyNotReady returns why the server cannot write NDB tables, or "". It accepts connections before
@@ -222,7 +207,7 @@ func whyNotReady(ctx context.Context, db *sql.DB, status map[string]int) string 
 	defer cancel()
 	// No row has this key, so nothing is locked.
 	_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.ndb_apply_status WHERE server_id = 4294967295 FOR UPDATE")
-	if err != nil && errorNumber(err) != erOptionPreventsStatement {
+	if err != nil && sqlrow.ErrorNumber(err) != erOptionPreventsStatement {
 		return "mysqld cannot write NDB tables: " + err.Error()
 	}
 	return ""

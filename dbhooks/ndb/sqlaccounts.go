@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 // This file finds the accounts that an upgrade of mysqld would break. Since mysqld cannot be
@@ -72,20 +74,12 @@ func (s *sqlNode) checkAccounts(
 
 // listAccounts returns the accounts that a query selects, as a list for an SQL statement.
 func listAccounts(ctx context.Context, db *sql.DB, query string) (string, error) {
-	rows, err := db.QueryContext(ctx, query)
-	if err != nil {
-		return "", err
-	}
-	defer rows.Close()
+	rows, err := sqlrow.Query(ctx, db, query)
 	var accounts []string
-	for rows.Next() {
-		var user, host string
-		if err := rows.Scan(&user, &host); err != nil {
-			return "", err
-		}
-		accounts = append(accounts, quoteString(user)+"@"+quoteString(host))
+	for _, r := range rows {
+		accounts = append(accounts, quoteString(r["user"])+"@"+quoteString(r["host"]))
 	}
-	return strings.Join(accounts, ", "), rows.Err()
+	return strings.Join(accounts, ", "), err
 }
 
 var nativePasswordOption = regexp.MustCompile(`(?i)--(?:loose[-_])?mysql[-_]native[-_]password(?:=(\S*)|\s|$)`)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/model"
 )
 
@@ -56,15 +57,10 @@ func (w *epochWatch) stalled(now time.Time, interval time.Duration, read func() 
 func readEpochs(ctx context.Context, db *sql.DB) string {
 	ctx, cancel := context.WithTimeout(ctx, epochTimeout)
 	defer cancel()
-	rows, err := db.QueryContext(ctx, "SHOW ENGINE NDBCLUSTER STATUS")
-	if err != nil {
-		return ""
-	}
-	defer rows.Close()
-	for rows.Next() {
-		var engine, name, status string
-		if rows.Scan(&engine, &name, &status) == nil && name == "binlog" {
-			return latestEpochs.FindString(status)
+	rows, _ := sqlrow.Query(ctx, db, "SHOW ENGINE NDBCLUSTER STATUS")
+	for _, r := range rows {
+		if r["name"] == "binlog" {
+			return latestEpochs.FindString(r["status"])
 		}
 	}
 	return ""

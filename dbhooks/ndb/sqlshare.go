@@ -12,6 +12,7 @@ import (
 
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/model"
 )
 
@@ -99,7 +100,7 @@ func (s *sqlNode) publishObjects(ctx context.Context, db *sql.DB, v snapshot) er
 		}
 	}
 	err = sqlobjects.Publish(ctx, db, v.self.ID, v.self.Since, own)
-	if errorNumber(err) == erOptionPreventsStatement {
+	if sqlrow.ErrorNumber(err) == erOptionPreventsStatement {
 		err = nil // a read-only server can still compare
 	}
 	return errors.Join(err, s.compareObjects(ctx, db, v, own, entries))
@@ -184,7 +185,7 @@ func (sh *sharing) warnings() []string {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	all := slices.Clone(sh.drift)
-	if sh.err != nil && time.Since(sh.failedSince) > shareWarnAfter && errorNumber(sh.err) != erOptionPreventsStatement {
+	if sh.err != nil && time.Since(sh.failedSince) > shareWarnAfter && sqlrow.ErrorNumber(sh.err) != erOptionPreventsStatement {
 		all = append(all, "a new SQL node would not get this one's current triggers, views, routines, events "+
 			"and local accounts: "+sh.err.Error())
 	}

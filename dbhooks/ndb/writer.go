@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 )
 
@@ -100,18 +101,13 @@ func Read(ctx context.Context, addr, user, password string) (map[string]string, 
 		return nil, err
 	}
 	defer db.Close()
-	rows, err := db.QueryContext(ctx, "SELECT k, v FROM "+writerTable)
+	rows, err := sqlrow.Query(ctx, db, "SELECT k, v FROM "+writerTable)
 	if err != nil {
 		return nil, err
 	}
-	defer rows.Close()
 	pairs := map[string]string{}
-	for rows.Next() {
-		var key, value string
-		if err := rows.Scan(&key, &value); err != nil {
-			return nil, err
-		}
-		pairs[key] = value
+	for _, r := range rows {
+		pairs[r["k"]] = r["v"]
 	}
-	return pairs, rows.Err()
+	return pairs, nil
 }

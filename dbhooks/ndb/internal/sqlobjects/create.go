@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 // eventStatus finds the status in the output of SHOW CREATE EVENT. It precedes the comment and the
@@ -100,7 +102,7 @@ func runPass(ctx context.Context, conn *sql.Conn, tasks []task) (left []task, er
 			continue
 		}
 		t.err = t.run(ctx, conn)
-		switch errorNumber(t.err) {
+		switch sqlrow.ErrorNumber(t.err) {
 		case 0, erLockWaitTimeout, erEngine, erEngineTemporary, erQueryInterrupted:
 			if t.err != nil {
 				return nil, t.failure()
@@ -140,11 +142,11 @@ func (t task) run(ctx context.Context, conn *sql.Conn) error {
 
 func (t task) mayBeSkipped() bool {
 	return t.Kind == View || t.Kind == Event ||
-		t.grant != "" && slices.Contains([]int{erBadDatabase, erNoSuchTable, erNoSuchRoutine}, errorNumber(t.err))
+		t.grant != "" && slices.Contains([]int{erBadDatabase, erNoSuchTable, erNoSuchRoutine}, sqlrow.ErrorNumber(t.err))
 }
 
 func (t task) failure() error {
-	switch number := errorNumber(t.err); {
+	switch number := sqlrow.ErrorNumber(t.err); {
 	case t.grant != "":
 		return fmt.Errorf("cannot grant a privilege to %s: %w", t.Object, t.err)
 	case t.Kind == Account && number != 0: // the message can quote the password's hash

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 const systemSchemas = "('information_schema', 'ndbinfo', 'performance_schema', 'sys')"
@@ -58,7 +60,7 @@ func Read(ctx context.Context, db *sql.DB) (all Set, err error) {
 
 func readSchemaObjects(ctx context.Context, conn *sql.Conn) (all Set, err error) {
 	for _, listing := range listings {
-		rows, err := query(ctx, conn, listing.query)
+		rows, err := sqlrow.Query(ctx, conn, listing.query)
 		if err != nil {
 			return nil, fmt.Errorf("cannot list the %ss: %w", listing.kind, err)
 		}
@@ -92,7 +94,7 @@ func readDatabases(ctx context.Context, conn *sql.Conn, objects Set) (all Set, e
 }
 
 func readAccounts(ctx context.Context, conn *sql.Conn) (all Set, err error) {
-	rows, err := query(ctx, conn, listAccounts)
+	rows, err := sqlrow.Query(ctx, conn, listAccounts)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the accounts: %w", err)
 	}
@@ -106,12 +108,12 @@ func readAccounts(ctx context.Context, conn *sql.Conn) (all Set, err error) {
 				return nil, err
 			}
 		}
-		grants, err := query(ctx, conn, "SHOW GRANTS FOR "+o.Name)
+		grants, err := sqlrow.Query(ctx, conn, "SHOW GRANTS FOR "+o.Name)
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the privileges of %s: %w", o, err)
 		}
 		for _, grant := range grants {
-			o.Grants = append(o.Grants, grant.withPrefix("grants for "))
+			o.Grants = append(o.Grants, withPrefix(grant, "grants for "))
 		}
 		all = append(all, o)
 	}
@@ -129,14 +131,14 @@ func (o *Object) readDefinition(ctx context.Context, conn *sql.Conn) error {
 	case Trigger:
 		column = "sql original statement"
 	}
-	rows, err := query(ctx, conn, statement)
+	rows, err := sqlrow.Query(ctx, conn, statement)
 	if err != nil {
 		return fmt.Errorf("cannot read the definition of %s: %w", o, err)
 	}
-	if len(rows) != 1 || rows[0].withPrefix(column) == "" {
+	if len(rows) != 1 || withPrefix(rows[0], column) == "" {
 		return fmt.Errorf("the server does not show the definition of %s; grant all privileges to the agent's account", o)
 	}
-	o.Create, o.Session = []byte(rows[0].withPrefix(column)), map[string]string{}
+	o.Create, o.Session = []byte(withPrefix(rows[0], column)), map[string]string{}
 	for _, name := range sessionVariables {
 		if value, ok := rows[0][name]; ok {
 			o.Session[name] = value

@@ -4,10 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"strings"
 
-	"github.com/go-sql-driver/mysql"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 // MySQL error numbers.
@@ -20,13 +19,6 @@ const (
 	erNoSuchRoutine    = 1305
 	erQueryInterrupted = 1317
 )
-
-func errorNumber(err error) int {
-	if refusal, ok := errors.AsType[*mysql.MySQLError](err); ok {
-		return int(refusal.Number)
-	}
-	return 0
-}
 
 // plainSession undoes what the server's defaults or an object's creation may have set.
 const plainSession = "SET NAMES utf8mb4, character_set_results = binary, sql_mode = '', time_zone = '+00:00'"
@@ -48,39 +40,9 @@ func withSession(ctx context.Context, db *sql.DB, f func(*sql.Conn) error) error
 	return f(conn)
 }
 
-// row maps lower-case column names to values. A NULL is empty.
-type row map[string]string
-
-func query(ctx context.Context, conn *sql.Conn, statement string) (all []row, err error) {
-	rows, err := conn.QueryContext(ctx, statement)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	columns, err := rows.Columns()
-	if err != nil {
-		return nil, err
-	}
-	values, targets := make([]sql.NullString, len(columns)), make([]any, len(columns))
-	for i := range values {
-		targets[i] = &values[i]
-	}
-	for rows.Next() {
-		if err := rows.Scan(targets...); err != nil {
-			return nil, err
-		}
-		r := row{}
-		for i, column := range columns {
-			r[strings.ToLower(column)] = values[i].String
-		}
-		all = append(all, r)
-	}
-	return all, rows.Err()
-}
-
 // withPrefix returns the value of the column whose name begins with prefix. Some SHOW statements
 // put the name of an account in that of the column.
-func (r row) withPrefix(prefix string) string {
+func withPrefix(r sqlrow.Row, prefix string) string {
 	for column, value := range r {
 		if strings.HasPrefix(column, prefix) {
 			return value

@@ -10,6 +10,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 )
 
 // TableName is the NDB table in which each SQL node publishes its objects. It is in the database
@@ -58,22 +60,15 @@ func List(ctx context.Context, db *sql.DB) (all []Entry, err error) {
 	} else if !found {
 		return nil, ErrNoTable
 	}
-	rows, err := db.QueryContext(ctx,
-		"SELECT node_id, since, serial, published, digest FROM "+table+" ORDER BY since, node_id")
-	if err != nil {
-		return nil, err
+	rows, err := sqlrow.Query(ctx, db, "SELECT node_id, since, serial, published, digest FROM "+table+
+		" ORDER BY since, node_id")
+	for _, r := range rows {
+		all = append(all, Entry{
+			NodeID: r.Number("node_id"), Since: uint64(r.Number("since")), Serial: uint64(r.Number("serial")),
+			At: time.Unix(int64(r.Number("published")), 0).UTC(), Digest: r["digest"],
+		})
 	}
-	defer rows.Close()
-	for rows.Next() {
-		var e Entry
-		var at int64
-		if err := rows.Scan(&e.NodeID, &e.Since, &e.Serial, &at, &e.Digest); err != nil {
-			return nil, err
-		}
-		e.At = time.Unix(at, 0).UTC()
-		all = append(all, e)
-	}
-	return all, rows.Err()
+	return all, err
 }
 
 // Publish stores a node's objects, and marks them as current if they have not changed.
