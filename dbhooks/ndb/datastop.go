@@ -151,13 +151,14 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 	if err != nil {
 		return blocked("the state of the data nodes is unknown: " + err.Error())
 	}
-	tables, err := d.readTables(ctx, v, "operations", "transporters", "membership")
+	tables, err := d.readTables(ctx, v, "table_fragments", "operations", "transporters", "membership")
 	if err != nil {
 		return blocked(err.Error())
 	}
-	why := cmp.Or(schemaChange(tables[0]), dependentClient(tables[1], before, id),
-		missingArbitrator(tables[2]), disagreement(tables[2], before))
-	if err := d.checkManagementNodes(ctx, v, tables[1]); err != nil || why == "" {
+	fragments, operations, transporters, membership := tables[0], tables[1], tables[2], tables[3]
+	why := cmp.Or(schemaChange(operations), dependentClient(transporters, before, id),
+		missingArbitrator(membership), disagreement(membership, before), miscountedReplicas(fragments))
+	if err := d.checkManagementNodes(ctx, v, transporters); err != nil || why == "" {
 		return err
 	}
 	return blocked(why)

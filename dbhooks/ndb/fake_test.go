@@ -42,6 +42,8 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 		tables: map[string]string{
 			"membership": "node_id\tleft_node\tright_node\tpresident\tarbitrator\tarb_connected\n" +
 				"1\t4\t2\t1\t49\t1\n2\t1\t3\t1\t49\t1\n3\t2\t4\t1\t49\t1\n4\t3\t1\t1\t49\t1\n",
+			"table_fragments": "node_id\ttable_id\tno_of_replicas\tnum_alive_replicas\tnum_dead_replicas\n" +
+				"1\t2\t2\t2\t0\n1\t20\t2\t2\t0\n",
 			"operations":   "node_id\ttableid\top\n1\t2\t5\n1\t14\t3\n",
 			"transporters": "node_id\tremote_node_id\tconnection_status\n1\t57\t0\n2\t57\t0\n3\t57\t0\n4\t57\t0\n",
 		},

@@ -315,6 +315,8 @@ func TestRealNewGroup(t *testing.T) {
 	_, err := c.db().Exec("CREATE TABLE ferryman_demo.`odd``name.ü` (a INT PRIMARY KEY, b BLOB) ENGINE=NDB")
 	must(t, err)
 
+	c.createDiskTables()
+
 	c.step("the running nodes learn of the new ones")
 	c.place(model.StageAnnounced, 3, 4)
 	c.succeed(49, model.OpConfigure, model.Args{})
@@ -335,10 +337,20 @@ func TestRealNewGroup(t *testing.T) {
 	c.expectNeeds("", 49, 1, 2, 3, 4, sqlID)
 	_, err = c.db().Exec("ALTER TABLE " + writerTable + " ALGORITHM=INPLACE, REORGANIZE PARTITION")
 	must(t, err) // as if an earlier attempt had been interrupted after this table
-	notes := c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes
+	var notes []string
+	c.await(func() error {
+		result, err := c.do(sqlID, model.OpRedistribute, model.Args{})
+		if notes = append(notes, result.Notes...); isBlocked(err) && strings.Contains(err.Error(), "ADD UNDOFILE") {
+			return nil
+		} else if !isBlocked(err) {
+			t.Fatalf("with too small an undo log: %v", err)
+		}
+		return err
+	})
 	if len(notes) != 1 || !strings.Contains(notes[0], "1 table(s)") || !strings.Contains(notes[0], "odd") {
 		t.Errorf("notes: %q", notes)
 	}
+	c.failToReorganize()
 	if notes := c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes; len(notes) != 0 {
 		t.Errorf("a repeated redistribution: %q", notes)
 	}

@@ -3,7 +3,11 @@ package ndb
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
+	"regexp"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,23 +21,39 @@ import (
 // unevenTables lists the tables that have no partition in some node group. A table with an explicit
 // number of partitions stays as its owner defined it. ndbinfo mislabels its names as latin1.
 const unevenTables = `
-SELECT i.table_schema, i.table_name
+SELECT i.table_schema, i.table_name, t.table_id, t.fully_replicated
 FROM ndbinfo.dictionary_tables t
 JOIN information_schema.tables i ON i.engine = 'ndbcluster'
 	AND BINARY i.table_schema = BINARY t.database_name AND BINARY i.table_name = BINARY t.table_name
 JOIN ndbinfo.table_fragments f ON f.table_id = t.table_id
 JOIN ndbinfo.membership m ON m.node_id = f.current_primary
 WHERE t.database_name <> 'mysql' AND t.partition_balance <> 'SPECIFIC'
-GROUP BY i.table_schema, i.table_name
+GROUP BY 1, 2, 3, 4
 HAVING COUNT(DISTINCT m.group_id) < ?
 ORDER BY i.table_schema, i.table_name`
 
-// redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. It keeps
-// no state, so another SQL node can continue after an interruption.
+// table is a result of unevenTables.
+type table struct {
+	name            string // quoted
+	id              int
+	fullyReplicated bool
+}
+
+// attemptFile holds an attempt from before a REORGANIZE begins until it is known to have done no harm.
+const attemptFile = "ferryman-reorganize.json"
+
+type attempt struct {
+	TableID int       `json:"tableID"`
+	At      time.Time `json:"at"`
+	Failure string    `json:"failure"`
+}
+
+// redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. Any error
+// but a dbhooks.BlockedError stops the redistribution until the data nodes have restarted.
 func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err error) {
 	db, err := s.db()
 	if err != nil {
-		return result, err
+		return result, blocked(err.Error())
 	}
 	defer s.setWork(nil)
 	var done []string
@@ -44,23 +64,48 @@ func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err er
 		}
 	}()
 	for {
-		groups, err := s.steadyGroups(ctx)
-		if err != nil {
-			return result, err
-		}
-		tables, err := listTables(ctx, db, groups)
-		if err != nil || len(tables) == 0 {
-			return result, err
-		}
-		if len(done) > 0 && done[len(done)-1] == tables[0] {
+		tables, err := s.listTables(ctx, db)
+		switch {
+		case err != nil:
+			return result, blocked(err.Error())
+		case len(tables) == 0:
+			return result, nil
+		case len(done) > 0 && done[len(done)-1] == tables[0].name:
 			return result, fmt.Errorf("REORGANIZE PARTITION has not spread table %s over all node groups; "+
-				"if it has MAX_ROWS, raise that with ALTER TABLE", tables[0])
+				"if it has MAX_ROWS, raise that with ALTER TABLE", tables[0].name)
+		}
+		if err := s.checkLastAttempt(ctx, db, tables); err != nil {
+			return result, err
+		}
+		if err := checkSpace(ctx, db, tables[0]); err != nil {
+			return result, err
 		}
 		if err := s.reorganize(ctx, db, tables[0], len(tables)-1); err != nil {
 			return result, err
 		}
-		done = append(done, tables[0])
+		done = append(done, tables[0].name)
 	}
+}
+
+// checkLastAttempt refuses to repeat a REORGANIZE that NDB has rolled back. The data nodes go on
+// counting the replicas of the dropped partitions until they restart, and a second REORGANIZE adds
+// to those counts; see miscountedReplicas. The Raft leader may not know of the failure.
+func (s *sqlNode) checkLastAttempt(ctx context.Context, db *sql.DB, uneven []table) error {
+	var last attempt
+	if err := s.readRecord(attemptFile, &last); err != nil {
+		return blocked(err.Error())
+	}
+	if !slices.ContainsFunc(uneven, func(t table) bool { return t.id == last.TableID }) {
+		return nil
+	}
+	var uptime float64
+	if err := db.QueryRowContext(ctx, "SELECT MAX(uptime) FROM ndbinfo.nodes").Scan(&uptime); err != nil {
+		return blocked("cannot determine when the data nodes started: " + err.Error())
+	}
+	if uptime < time.Since(last.At).Seconds() {
+		return nil
+	}
+	return fmt.Errorf("%s (a second attempt is unsafe until every data node has restarted)", last.Failure)
 }
 
 // steadyGroups returns the number of node groups, provided that all data nodes have started and
@@ -72,65 +117,102 @@ func (s *sqlNode) steadyGroups(ctx context.Context) (int, error) {
 	}
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {
-		return 0, blocked(err.Error())
+		return 0, err
 	}
 	for _, p := range v.topology.OfRole(RoleData) {
 		if n, _ := status.Node(p.ID); p.Runs() && (n.State != mgm.Started || n.Group == mgm.NoGroup) {
-			return 0, blocked(fmt.Sprintf("data node %d is not STARTED in a node group", p.ID))
+			return 0, fmt.Errorf("data node %d is not STARTED in a node group", p.ID)
 		}
 	}
 	for _, p := range v.topology.OfRole(RoleSQL) {
 		if n, _ := status.Node(p.ID); p.Runs() && n.State != mgm.Connected {
-			return 0, blocked(fmt.Sprintf("SQL node %d is not connected", p.ID))
+			return 0, fmt.Errorf("SQL node %d is not connected", p.ID)
 		}
 	}
 	return len(v.topology.Groups()), nil
 }
 
-// listTables returns the quoted names of the tables that are on fewer than the given groups.
-func listTables(ctx context.Context, db *sql.DB, groups int) (names []string, err error) {
+// listTables returns the tables that some node group has no part of, once they may be reorganized.
+func (s *sqlNode) listTables(ctx context.Context, db *sql.DB) (tables []table, err error) {
+	groups, err := s.steadyGroups(ctx)
+	if err == nil {
+		err = s.checkSchemaChanges(ctx) // mysqld goes on with the statement of an interrupted attempt
+	}
+	if err != nil {
+		return nil, err
+	}
 	rows, err := sqlrow.Query(ctx, db, unevenTables, groups)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the tables to reorganize: %w", err)
 	}
 	for _, r := range rows {
-		names = append(names, sqlobjects.QuoteName(r["table_schema"])+"."+sqlobjects.QuoteName(r["table_name"]))
+		name := sqlobjects.QuoteName(r["table_schema"]) + "." + sqlobjects.QuoteName(r["table_name"])
+		tables = append(tables, table{name, r.Number("table_id"), r.Number("fully_replicated") == 1})
 	}
-	return names, nil
+	return tables, nil
 }
 
 // reorganize moves a table's rows to the new node groups, and then frees their old space.
-func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, remaining int) error {
+func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, t table, remaining int) error {
 	conn, err := db.Conn(ctx)
 	if err != nil {
-		return err
+		return blocked(err.Error())
 	}
 	defer conn.Close()
 	// Queries queue behind a statement that waits for a metadata lock. Other clusters that
 	// replicate from this one have node groups of their own.
-	if _, err := conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2, sql_log_bin = 0"); err != nil {
-		return err
+	_, err = conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2, sql_log_bin = 0")
+	record := attempt{t.id, time.Now(), "the reorganization of table " + t.name + " was interrupted"}
+	if err == nil {
+		err = s.writeRecord(attemptFile, record)
+	}
+	if err != nil {
+		return blocked(err.Error())
 	}
 	var watcher sync.WaitGroup
 	watching, stop := context.WithCancel(ctx)
 	defer watcher.Wait()
 	defer stop()
-	what := fmt.Sprintf("is reorganizing table %s, with %d more to follow", table, remaining)
+	what := fmt.Sprintf("is reorganizing table %s, with %d more to follow", t.name, remaining)
 	s.setWork(&model.Work{What: what})
 	watcher.Go(func() { s.watchNewGroups(watching, db, what) })
 
-	_, err = conn.ExecContext(ctx, "ALTER TABLE "+table+" ALGORITHM=INPLACE, REORGANIZE PARTITION")
-	const erLockWaitTimeout = 1205
-	if sqlrow.ErrorNumber(err) == erLockWaitTimeout {
-		return blocked("a transaction or another schema change is using table " + table)
+	_, err = conn.ExecContext(ctx, "ALTER TABLE "+t.name+" ALGORITHM=INPLACE, REORGANIZE PARTITION")
+	if err == nil {
+		_ = removeIfExists(s.path(attemptFile))                // it no longer names an uneven table
+		_, _ = conn.ExecContext(ctx, "OPTIMIZE TABLE "+t.name) // or later inserts reuse the space
+		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("cannot reorganize table %s: %w", table, err)
+	number, failure := sqlrow.ErrorNumber(err), fmt.Errorf("cannot reorganize table %s: %w", t.name, err)
+	if number == 0 { // the statement may still succeed, which the next attempt finds out
+		return blocked(failure.Error())
 	}
-	if _, err = conn.ExecContext(ctx, "OPTIMIZE TABLE "+table); sqlrow.ErrorNumber(err) != 0 {
-		return nil // the space is reused by later inserts instead
+	if warnings, err := sqlrow.Query(ctx, conn, "SHOW WARNINGS"); err == nil && wasTurnedAway(number, warnings) {
+		return blocked(errors.Join(failure, removeIfExists(s.path(attemptFile))).Error())
 	}
-	return err
+	record.Failure = failure.Error()
+	return errors.Join(failure, s.writeRecord(attemptFile, record))
+}
+
+var ndbErrorCode = regexp.MustCompile(`Got (?:temporary )?error (\d+) `)
+
+// wasTurnedAway reports whether an ALTER TABLE failed before NDB created any partition. MySQL's
+// error number does not show that: a timeout on a row lock halfway through is 1205 too.
+func wasTurnedAway(number int, warnings []row) bool {
+	const erLockWaitTimeout, erLockDeadlock, erAlterNotSupported = 1205, 1213, 1846
+	// NDB is busy with another schema change, a node restart, a backup, or too many schema changes.
+	busy := []string{"701", "711", "762", "780"}
+	early := slices.Contains([]int{erLockWaitTimeout, erLockDeadlock, erOptionPreventsStatement, erAlterNotSupported}, number)
+	for _, w := range warnings {
+		if code := ndbErrorCode.FindStringSubmatch(w["message"]); strings.Contains(w["message"], "global schema lock") {
+			return true
+		} else if code != nil && !slices.Contains(busy, code[1]) {
+			return false
+		} else if code != nil {
+			early = true
+		}
+	}
+	return early
 }
 
 // watchNewGroups reports as progress how much the data nodes' use of memory has changed. It rises

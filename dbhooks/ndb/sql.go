@@ -43,6 +43,9 @@ type sqlNode struct {
 	arbitrator *int
 	full       string      // why inserts fail, if they do
 	work       *model.Work // of a redistribution
+	miscounted []string    // the warning of findMiscountedTable
+
+	countedAt time.Time // only Tend uses it
 
 	discovery     discovery
 	epochs        epochWatch
@@ -151,7 +154,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	}
 	s.stateMu.Lock()
 	in.Work, in.Detail = s.work, &model.Detail{Node: &model.NodeDetail{Arbitrator: s.arbitrator}}
-	in.ReadOnly = s.full
+	in.ReadOnly, in.Warnings = s.full, slices.Clone(s.miscounted)
 	s.stateMu.Unlock()
 	in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status))
 	if in.Reason != "" || s.describeNewNode(&in) || !describeAccess(ctx, db, &in, status["Threads_connected"]) {
@@ -221,6 +224,7 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 	}
 	s.findArbitrator(ctx, db)
 	s.findFullNode(ctx, db)
+	s.findMiscountedTable(ctx, db)
 	s.shareObjects(ctx, db)
 	return nil
 }

@@ -1,0 +1,92 @@
+package ndb
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/dbhooks/ndb/internal/sqlrow"
+	"ferryman/model"
+)
+
+// createDiskTables creates two Disk Data tables whose reorganization overflows the undo log. They
+// come last in a redistribution.
+func (c *realCluster) createDiskTables() {
+	statements := []string{
+		"CREATE DATABASE ondisk",
+		"CREATE LOGFILE GROUP logs ADD UNDOFILE 'undo1' INITIAL_SIZE 16M UNDO_BUFFER_SIZE 2M ENGINE=NDB",
+		"CREATE TABLESPACE space ADD DATAFILE 'data1' USE LOGFILE GROUP logs INITIAL_SIZE 128M ENGINE=NDB",
+	}
+	for _, name := range []string{"a", "b"} {
+		statements = append(statements, "CREATE TABLE ondisk."+name+
+			" (id INT PRIMARY KEY, v VARBINARY(7000)) TABLESPACE space STORAGE DISK ENGINE=NDB")
+		for i := range 30 {
+			statements = append(statements, fmt.Sprintf("INSERT INTO ondisk.%s SELECT %d + v, v FROM %s", name, 1000*i, writerTable))
+		}
+	}
+	for _, statement := range statements {
+		c.await(func() error { // an insert fails until a checkpoint has freed the undo log
+			_, err := c.db().Exec(statement)
+			return err
+		})
+	}
+}
+
+// failToReorganize makes the reorganization of both tables fail, and then applies the remedies.
+func (c *realCluster) failToReorganize() {
+	t, db, node := c.t, c.db(), c.nodes[sqlID].Engine.(*sqlNode)
+	const byHand = "ALTER TABLE ondisk.b ALGORITHM=INPLACE, REORGANIZE PARTITION"
+	miscounted := func() bool {
+		node.countedAt = time.Time{}
+		c.tendSQLNodes()
+		return slices.ContainsFunc(c.status(sqlID).Warnings, func(w string) bool { return strings.Contains(w, "table ondisk.b") })
+	}
+
+	c.step("a reorganization that could not begin is retried")
+	tables, err := node.listTables(t.Context(), db)
+	must(t, err)
+	reader, err := db.Begin()
+	must(t, err)
+	_, err = sqlrow.Query(t.Context(), reader, "SELECT id FROM ondisk.a LIMIT 1")
+	must(t, err)
+	if err := node.reorganize(t.Context(), db, tables[0], 0); !isBlocked(err) || exists(node.path(attemptFile)) {
+		t.Fatalf("while a transaction uses the table: %v", err)
+	}
+	must(t, reader.Commit())
+
+	c.step("one that has failed is not, even without its cause")
+	if err := node.reorganize(t.Context(), db, tables[0], 0); err == nil || isBlocked(err) {
+		t.Fatalf("without the check of the space: %#v", err)
+	}
+	_, err = db.Exec(byHand)
+	expectError(t, err, "1501")
+	_, err = db.Exec("ALTER LOGFILE GROUP logs ADD UNDOFILE 'undo2' INITIAL_SIZE 128M ENGINE=NDB")
+	must(t, err)
+	if _, err = c.do(sqlID, model.OpRedistribute, model.Args{}); isBlocked(err) || miscounted() {
+		t.Fatalf("after the failure: %v", err)
+	}
+	expectError(t, err, "Out of undo space")
+
+	c.step("a second attempt by hand miscounts the replicas, and no data node stops until the table is rebuilt")
+	_, err = db.Exec(byHand)
+	must(t, err)
+	if !miscounted() {
+		t.Errorf("no warning: %q", c.status(sqlID).Warnings)
+	}
+	c.expectStopBlocked(2, "ALGORITHM=COPY")
+	_, err = db.Exec("ALTER TABLE ondisk.b ENGINE=NDB, ALGORITHM=COPY")
+	must(t, err)
+	if miscounted() {
+		t.Error("the warning outlasts the remedy")
+	}
+
+	c.step("a rolling restart makes the second attempt safe")
+	for _, id := range []int{1, 2, 3, 4} {
+		c.restart(id)
+	}
+	c.succeed(sqlID, model.OpRedistribute, model.Args{})
+	if why := miscountedReplicas(c.table(1, "table_fragments")); why != "" {
+		t.Fatal(why)
+	}
+}
