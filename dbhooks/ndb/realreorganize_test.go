@@ -2,6 +2,7 @@ package ndb
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -26,8 +27,12 @@ func (c *realCluster) createDiskTables() {
 		}
 	}
 	for _, statement := range statements {
-		c.await(func() error { // an insert fails until a checkpoint has freed the undo log
+		c.await(func() error {
 			_, err := c.db().Exec(statement)
+			if err != nil { // short values write too little redo for a checkpoint to free the undo log
+				_, _ = run(c.t.Context(), filepath.Join(c.releases[0], "bin", "ndb_mgm"), "--no-defaults",
+					"-c", c.nodes[49].cfg.Address, "-e", "ALL DUMP 7099")
+			}
 			return err
 		})
 	}
@@ -81,11 +86,11 @@ func (c *realCluster) failToReorganize() {
 		t.Error("the warning outlasts the remedy")
 	}
 
-	c.step("a rolling restart makes the second attempt safe")
-	for _, id := range []int{1, 2, 3, 4} {
-		c.restart(id)
-	}
-	c.succeed(sqlID, model.OpRedistribute, model.Args{})
+	c.step("the data nodes can restart once both tables are rebuilt")
+	_, err = db.Exec("ALTER TABLE ondisk.a ENGINE=NDB, ALGORITHM=COPY")
+	must(t, err)
+	c.restart(1)
+	c.restart(3)
 	if why := miscountedReplicas(c.table(1, "table_fragments")); why != "" {
 		t.Fatal(why)
 	}

@@ -43,13 +43,12 @@ type table struct {
 const attemptFile = "ferryman-reorganize.json"
 
 type attempt struct {
-	TableID int       `json:"tableID"`
-	At      time.Time `json:"at"`
-	Failure string    `json:"failure"`
+	TableID int    `json:"tableID"`
+	Failure string `json:"failure"`
 }
 
 // redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. Any error
-// but a dbhooks.BlockedError stops the redistribution until the data nodes have restarted.
+// but a dbhooks.BlockedError stops the redistribution until an operator resumes it.
 func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err error) {
 	db, err := s.db()
 	if err != nil {
@@ -74,7 +73,7 @@ func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err er
 			return result, fmt.Errorf("REORGANIZE PARTITION has not spread table %s over all node groups; "+
 				"if it has MAX_ROWS, raise that with ALTER TABLE", tables[0].name)
 		}
-		if err := s.checkLastAttempt(ctx, db, tables); err != nil {
+		if err := s.checkLastAttempt(tables); err != nil {
 			return result, err
 		}
 		if err := checkSpace(ctx, db, tables[0]); err != nil {
@@ -87,25 +86,17 @@ func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err er
 	}
 }
 
-// checkLastAttempt refuses to repeat a REORGANIZE that NDB has rolled back. The data nodes go on
-// counting the replicas of the dropped partitions until they restart, and a second REORGANIZE adds
-// to those counts; see miscountedReplicas. The Raft leader may not know of the failure.
-func (s *sqlNode) checkLastAttempt(ctx context.Context, db *sql.DB, uneven []table) error {
+// checkLastAttempt refuses to repeat a REORGANIZE that NDB has rolled back, which would leave wrong
+// replica counts; see miscountedReplicas. The Raft leader may not know of the failure.
+func (s *sqlNode) checkLastAttempt(uneven []table) error {
 	var last attempt
 	if err := s.readRecord(attemptFile, &last); err != nil {
 		return blocked(err.Error())
 	}
-	if !slices.ContainsFunc(uneven, func(t table) bool { return t.id == last.TableID }) {
-		return nil
+	if slices.ContainsFunc(uneven, func(t table) bool { return t.id == last.TableID }) {
+		return errors.New(last.Failure)
 	}
-	var uptime float64
-	if err := db.QueryRowContext(ctx, "SELECT MAX(uptime) FROM ndbinfo.nodes").Scan(&uptime); err != nil {
-		return blocked("cannot determine when the data nodes started: " + err.Error())
-	}
-	if uptime < time.Since(last.At).Seconds() {
-		return nil
-	}
-	return fmt.Errorf("%s (a second attempt is unsafe until every data node has restarted)", last.Failure)
+	return nil
 }
 
 // steadyGroups returns the number of node groups, provided that all data nodes have started and
@@ -162,7 +153,7 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, t table, remaining
 	// Queries queue behind a statement that waits for a metadata lock. Other clusters that
 	// replicate from this one have node groups of their own.
 	_, err = conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2, sql_log_bin = 0")
-	record := attempt{t.id, time.Now(), "the reorganization of table " + t.name + " was interrupted"}
+	record := attempt{t.id, "the reorganization of table " + t.name + " was interrupted"}
 	if err == nil {
 		err = s.writeRecord(attemptFile, record)
 	}
