@@ -175,8 +175,10 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, t table, remaining
 		return nil
 	}
 	number, failure := sqlrow.ErrorNumber(err), fmt.Errorf("cannot reorganize table %s: %w", t.name, err)
-	if number == 0 { // the statement may still succeed, which the next attempt finds out
+	if number == 0 && ctx.Err() != nil { // the statement may still succeed; the next attempt finds out
 		return blocked(failure.Error())
+	} else if number == 0 { // mysqld may have died, and its replacement would lack the record
+		return failure
 	}
 	if warnings, err := sqlrow.Query(ctx, conn, "SHOW WARNINGS"); err == nil && wasTurnedAway(number, warnings) {
 		return blocked(errors.Join(failure, removeIfExists(s.path(attemptFile))).Error())
