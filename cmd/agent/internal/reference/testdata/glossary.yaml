@@ -66,7 +66,7 @@ waits:
   promotion-cancelled: A promotion with `acceptDataLoss` was cancelled, because the source answered or it took too long.
   put-back: An agent upgrade failed and was rolled back on a node.
   quorum: The action would endanger the Raft quorum.
-  redistribution: A redistribution of the data has failed. Fix the cause and run `ferryman restart`.
+  redistribution: A redistribution of the data has failed. Rebuild the table, fix the cause, then run `ferryman restart`.
   refused: The cluster state does not allow a planned change now.
   refuses-writes: The primary rejects writes, for example because its disk is full.
   reinit: A `ferryman reinit` is pending or in progress.
