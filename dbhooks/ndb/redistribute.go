@@ -39,7 +39,8 @@ type table struct {
 	fullyReplicated bool
 }
 
-// attemptFile holds an attempt from before a REORGANIZE begins until it is known to have done no harm.
+// attemptFile holds an attempt from before a REORGANIZE begins until it is known to have done no
+// harm.
 const attemptFile = "ferryman-reorganize.json"
 
 type attempt struct {

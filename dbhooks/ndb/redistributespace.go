@@ -9,9 +9,9 @@ import (
 	"ferryman/model"
 )
 
-// spaceOfNodes lists, in bytes for each data node, what a table occupies with its indexes and blobs,
-// and what is free. NDB reports a tablespace's free extents for an arbitrary node, so its use is
-// estimated from the rows instead.
+// spaceOfNodes lists, in bytes for each data node, what a table occupies with its indexes and
+// blobs, and what is free. NDB reports a tablespace's free extents for an arbitrary node, so its
+// use is estimated from the rows instead.
 const spaceOfNodes = `
 WITH parts AS (
 	SELECT node_id, table_id, COALESCE(parent_fq_name, fq_name) AS owner, SUM(fixed_elem_count) AS row_count,
@@ -44,7 +44,8 @@ func checkSpace(ctx context.Context, db *sql.DB, t table) error {
 	return nil
 }
 
-// lackOfSpace examines the result of spaceOfNodes. It returns what is missing and the remedy, or "".
+// lackOfSpace examines the result of spaceOfNodes. It returns what is missing and the remedy, or
+// "".
 func lackOfSpace(nodes []row, fullyReplicated bool) string {
 	var holders, memory, disk, capacity int
 	for _, n := range nodes {
