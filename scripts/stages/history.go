@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,15 +17,15 @@ import (
 type history struct {
 	// Start is the commit at which the history began. It orders the jobs that have not run yet, so
 	// that machines without a history do not all choose the same ones.
-	Start  string             `json:"start"`
-	Passed string             `json:"passed,omitempty"` // the last commit on which a run passed
-	Runs   int                `json:"runs"`
-	Jobs   map[string]lastRun `json:"jobs"`
+	Start string             `json:"start"`
+	Runs  int                `json:"runs"`
+	Jobs  map[string]lastRun `json:"jobs"`
 }
 
 type lastRun struct {
-	Run    int  `json:"run"` // counted from 1
-	Failed bool `json:"failed,omitempty"`
+	Run    int    `json:"run"` // counted from 1
+	Commit string `json:"commit"`
+	Failed bool   `json:"failed,omitempty"`
 }
 
 func historyFile() (string, error) {
@@ -48,13 +49,10 @@ func loadHistory(file, head string) (*history, error) {
 }
 
 // add records a run on head.
-func (h *history) add(results []*result, head string, passed bool) {
+func (h *history) add(results []*result, head string) {
 	h.Runs++
 	for _, r := range results {
-		h.Jobs[r.job.name] = lastRun{Run: h.Runs, Failed: !r.passed()}
-	}
-	if passed {
-		h.Passed = head
+		h.Jobs[r.job.name] = lastRun{Run: h.Runs, Commit: head, Failed: !r.passed()}
 	}
 }
 
@@ -72,25 +70,38 @@ func (h *history) save(file string) error {
 	return os.Rename(file+".new", file)
 }
 
-// changedFiles returns the files that have changed since the last run that passed. If there was
-// none on this branch, it returns those that changed within a day before HEAD.
-func (h *history) changedFiles() ([]string, error) {
-	base := h.Passed
-	if _, err := git("merge-base", "--is-ancestor", base, "HEAD"); err != nil {
-		date, err := git("log", "-1", "--format=%ct")
-		if err != nil {
-			return nil, err
-		}
-		seconds, err := strconv.Atoi(date)
-		if err != nil {
-			return nil, err
-		}
-		if base, err = git("rev-list", "-1", fmt.Sprint("--min-age=", seconds-24*60*60), "HEAD"); err != nil || base == "" {
-			return nil, err
-		}
+// changedFiles returns, for each job, the files that have changed since it last ran. For a job that
+// has not run on this branch, it returns those that changed within a day before HEAD.
+func (h *history) changedFiles(jobs []job) (map[string][]string, error) {
+	date, err := git("log", "-1", "--format=%ct")
+	if err != nil {
+		return nil, err
 	}
-	names, err := git("diff", "--name-only", base, "--")
-	return strings.Fields(names), err
+	seconds, err := strconv.Atoi(date)
+	if err != nil {
+		return nil, err
+	}
+	dayBefore, err := git("rev-list", "-1", fmt.Sprint("--min-age=", seconds-24*60*60), "HEAD")
+	if err != nil {
+		return nil, err
+	}
+	byJob, byCommit := map[string][]string{}, map[string][]string{}
+	for _, j := range jobs {
+		commit := h.Jobs[j.name].Commit
+		if _, ok := byCommit[commit]; !ok {
+			base := commit
+			if _, err := git("merge-base", "--is-ancestor", base, "HEAD"); err != nil {
+				base = cmp.Or(dayBefore, "HEAD")
+			}
+			names, err := git("diff", "--name-only", base, "--")
+			if err != nil {
+				return nil, err
+			}
+			byCommit[commit] = strings.Fields(names)
+		}
+		byJob[j.name] = byCommit[commit]
+	}
+	return byJob, nil
 }
 
 func git(args ...string) (string, error) {

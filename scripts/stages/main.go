@@ -97,7 +97,7 @@ func (s session) runCI() error {
 	if err != nil {
 		return err
 	}
-	changed, err := h.changedFiles()
+	changed, err := h.changedFiles(s.all)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (s session) runCI() error {
 	if results == nil || *previewFlag {
 		return err
 	}
-	h.add(results, head, err == nil)
+	h.add(results, head)
 	return errors.Join(err, h.save(file))
 }
 

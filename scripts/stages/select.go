@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"crypto/sha256"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,8 +14,9 @@ const (
 	// ciBudget limits the estimate of a run. A new machine needs the rest of ciDeadline for setup
 	// and compilation.
 	ciBudget = 55 * time.Minute
-	// ciDeadline is when the last job should have ended. A run may take 70 minutes.
-	ciDeadline = 66 * time.Minute
+	// ciDeadline is when the last job should have ended. A run may take 70 minutes, including the
+	// first compilation in .ci/run.
+	ciDeadline = 64 * time.Minute
 )
 
 // The ranks of rotating jobs, apart from the number of patterns in covers that a change matches.
@@ -27,7 +29,7 @@ const (
 // selectForCI returns the core jobs, and as many rotating jobs as fit in the budget: those that
 // failed when they last ran, the one that has waited longest, those that cover changed files, and
 // then the others. Among equals, the one that has waited longer goes first.
-func selectForCI(all []job, h *history, changed []string) []job {
+func selectForCI(all []job, h *history, changed map[string][]string) []job {
 	rotation := filter(all, func(j job) bool { return j.tier == rotating })
 	shuffled := func(j job) string { sum := sha256.Sum256([]byte(h.Start + j.name)); return string(sum[:]) }
 	slices.SortFunc(rotation, func(a, b job) int {
@@ -35,9 +37,10 @@ func selectForCI(all []job, h *history, changed []string) []job {
 	})
 	ranks := map[string]int{}
 	for i, j := range rotation {
-		rank, reason := j.coverage(changed)
+		rank, reason := j.coverage(changed[j.name])
 		if h.Jobs[j.name].Failed {
 			rank, reason = rankFailed, "failed in its last run"
+			rotation[i].tier = core // a run must not pass by leaving it out
 		} else if i == 0 { // or code that changes all the time would starve the other jobs
 			rank, reason = rankWaitedLongest, "has waited longest"
 		}
@@ -47,7 +50,7 @@ func selectForCI(all []job, h *history, changed []string) []job {
 
 	jobs := filter(all, func(j job) bool { return j.tier == core })
 	for _, j := range rotation {
-		if more := append(slices.Clip(jobs), j); estimate(more, maxParallel) <= ciBudget {
+		if more := append(slices.Clip(jobs), j); j.tier == core || estimate(more, maxParallel) <= ciBudget {
 			jobs = more
 		}
 	}
@@ -70,6 +73,8 @@ func (j job) coverage(changed []string) (rank int, reason string) {
 		}
 		if slices.Contains(j.files, file) {
 			matches = rankTestChanged
+		} else if slices.Contains(strings.Fields(j.packages), "./"+path.Dir(file)) {
+			matches = max(matches, 1) // such as a fixture
 		}
 		if matches > rank {
 			rank, reason = matches, "covers "+file

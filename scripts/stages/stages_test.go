@@ -122,7 +122,7 @@ func TestRotationReachesEveryJobWithinTheBudget(t *testing.T) {
 			waiting := filter(rotation, func(j job) bool { return h.Jobs[j.name].Run == 0 })
 			t.Fatalf("%s does not fit beside the core stages; split it", waiting[0].name)
 		}
-		h.add(passing(selected), "", true)
+		h.add(passing(selected), "")
 	}
 	t.Logf("%d runs reach all %d rotating jobs", h.Runs, len(rotation))
 }
@@ -141,17 +141,19 @@ func TestSelectForCI(t *testing.T) {
 	}{
 		{name: "in order of the last run", want: "a,b,c"},
 		{name: "a failure goes first", failed: "redis", want: "redis,a,b"},
+		{name: "every failure runs", failed: "a,b,c,redis", want: "a,b,c,redis"},
 		{name: "the closest cover goes first", changed: "redis/backup.go", want: "a,redis backups,redis"},
 		{name: "equal covers take turns", changed: "redis/follow.go", want: "a,redis,redis backups"},
 		{name: "a changed test goes before covers", changed: "redis/backup.go c_test.go", want: "a,c,redis backups"},
 		{name: "another job's test is not covered code", changed: "redis/backup_test.go", want: "a,b,c"},
 	} {
-		h := &history{Jobs: map[string]lastRun{}}
+		h, changed := &history{Jobs: map[string]lastRun{}}, map[string][]string{}
 		for i, name := range []string{"a", "b", "c", "redis", "redis backups"} {
-			h.Jobs[name] = lastRun{Run: i + 1, Failed: name == c.failed}
+			h.Jobs[name] = lastRun{Run: i + 1, Failed: slices.Contains(strings.Split(c.failed, ","), name)}
+			changed[name] = strings.Fields(c.changed)
 		}
 		var got []string
-		for _, j := range selectForCI(jobs, h, strings.Fields(c.changed)) {
+		for _, j := range selectForCI(jobs, h, changed) {
 			got = append(got, j.name)
 		}
 		if strings.Join(got, ",") != c.want {
@@ -175,21 +177,21 @@ func TestHistoryKeepsAFailureUntilTheJobPasses(t *testing.T) {
 		head    string
 		results []*result
 		failed  bool // job a, afterwards
-		passed  string
+		commit  string
 	}{
-		{"1", []*result{{job: a, outcomes: outcomes{{status: failed}}}}, true, ""},
-		{"2", passing([]job{b}), true, "2"},
+		{"1", []*result{{job: a, outcomes: outcomes{{status: failed}}}}, true, "1"},
+		{"2", passing([]job{b}), true, "1"},
 		{"3", passing([]job{a}), false, "3"},
 	} {
 		h, err := loadHistory(file, run.head)
 		if err != nil {
 			t.Fatal(err)
 		}
-		h.add(run.results, run.head, run.results[0].passed())
+		h.add(run.results, run.head)
 		if err := h.save(file); err != nil {
 			t.Fatal(err)
 		}
-		if h.Start != "1" || h.Jobs["a"].Failed != run.failed || h.Passed != run.passed {
+		if h.Start != "1" || h.Jobs["a"].Failed != run.failed || h.Jobs["a"].Commit != run.commit {
 			t.Errorf("after commit %s: %+v", run.head, h)
 		}
 	}

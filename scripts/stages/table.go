@@ -7,10 +7,10 @@ import (
 
 // The areas of the code, for stage.covers.
 const (
-	agentCode    = `^(agent|model|upgrade)/ `
+	agentCode    = `^(agent|model|upgrade|internal/(host|rules|wait))/|^go.mod `
 	backupCode   = `backup|restore|archiv `
 	commandCode  = `^cmd/|render `
-	failoverCode = `failover|lease|guard|election|fenc|pause `
+	failoverCode = `failover|\blease|guard|election|fenc|pause `
 	fleetCode    = `apiserver|fleet|render|telemetry|^configs/ `
 	hostCode     = `^(packaging|systemd)/|install|setup|quickstart|hand.?back `
 	majorCode    = `major|reserve|relocate `
@@ -225,8 +225,13 @@ var table = []stage{
 			"PostgreSQLLayoutsOnHosts PostgreSQLUnitStartsReadOnly HooksOnHosts TwoClustersAreHandedBack HandBackIsInterrupted"},
 	{name: "PostgreSQL moves from Patroni", covers: postgresCode + "patroni", suite: postgresHosts,
 		tests: "MigrationFromPatroniAndBack", needs: "patroni"},
-	{name: "PostgreSQL long scenarios on hosts", covers: postgresCode + agentCode, suite: postgresHosts, split: true,
-		tests: "PostgreSQLOnHosts PostgreSQLUpgradesOnHosts", env: long},
+	// All scenarios together would fill a run, so the last letter of their names divides them.
+	{name: "PostgreSQL long scenarios 1", covers: postgresCode + agentCode, suite: postgresHosts,
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[a-m]$"},
+	{name: "PostgreSQL long scenarios 2", covers: postgresCode + agentCode, suite: postgresHosts,
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^a-m]$"},
+	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
+		tests: "PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom"},
 	{name: "PostgreSQL backups on hosts", covers: postgresCode + backupCode, suite: postgresHosts, split: true, needs: "s3",
 		tests: "PostgreSQLBackupsOnHosts PostgreSQLBackupFaultsOnHosts PostgreSQLDisasterRecoveryOnHosts"},

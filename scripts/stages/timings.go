@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	timingsFile       = "scripts/stages/timings.txt"
-	timingsHeader     = "# Seconds and CPU seconds of each job. Written by `scripts/lab/test --record`.\n"
+	timingsFile   = "scripts/stages/timings.txt"
+	timingsHeader = "# Seconds and CPU seconds of each job, updated by `scripts/lab/test --record`. Lines without a CPU\n" +
+		"# time are estimates.\n"
 	unmeasuredSeconds = 300
 )
 
