@@ -26,7 +26,7 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
 	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
 	var ends []time.Time
-	for _, order := range bootOrders[:harness.Rounds(2, len(bootOrders))] {
+	for _, order := range bootOrders {
 		before := c.awaitFailoverReady(t)
 		c.resetFailoverLimit(t) // the rounds would exceed the failover limit
 		hosts := append([]string{harness.PrimaryHost(before)}, harness.Replicas(before)...)
