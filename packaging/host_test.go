@@ -18,7 +18,7 @@ import (
 func onHost(t *testing.T) {
 	t.Helper()
 	if os.Getenv("LAB_HOST") == "" {
-		t.Skip("this installs packages on its host; scripts/lab/test runs it on one of its own, and what takes long with --all")
+		t.Skip("this installs packages on its host; scripts/lab/test runs it on one of its own")
 	}
 }
 

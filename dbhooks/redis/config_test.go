@@ -62,7 +62,7 @@ func TestCrashingBinaryIsNotBlamedOnConfiguration(t *testing.T) {
 	}
 }
 
-// withConfigFile writes a redis.conf and returns an engine that uses it.
+// withOwnFile writes a redis.conf and returns an engine that uses it.
 func withOwnFile(t *testing.T, cfg dbhooks.Config, text string) (*redis.Engine, dbhooks.Config) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "redis.conf")
