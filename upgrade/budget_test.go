@@ -9,7 +9,7 @@ import (
 	"ferryman/upgrade"
 )
 
-func TestBudget(t *testing.T) {
+func TestBudgetLimitsUnavailableNodes(t *testing.T) {
 	t.Parallel()
 	absent := func(n *upgrade.Node) { n.Member.Want, n.Down = model.WantMaintenance, "in maintenance" }
 	for _, tt := range []struct {
@@ -47,8 +47,8 @@ func TestBudget(t *testing.T) {
 	}
 }
 
-// TestApart checks which nodes must not be down together.
-func TestApart(t *testing.T) {
+// TestApartLimitsDisruptionPerZoneAndGroup checks which nodes must not be down together.
+func TestApartLimitsDisruptionPerZoneAndGroup(t *testing.T) {
 	t.Parallel()
 	zone := func(z string) func(*upgrade.Node) { return func(n *upgrade.Node) { n.Member.Zone = z } }
 	group := func(g string) func(*upgrade.Node) {
@@ -81,8 +81,8 @@ func TestApart(t *testing.T) {
 	}
 }
 
-// TestRoom checks the limit on committed disruptions.
-func TestRoom(t *testing.T) {
+// TestRoomLimitsNodesTakenDownByFerryman checks the limit on committed disruptions.
+func TestRoomLimitsNodesTakenDownByFerryman(t *testing.T) {
 	t.Parallel()
 	state := func(format uint32, max int) model.State {
 		s := model.State{Format: format, Accepted: &model.Accepted{Document: model.Document{Rollout: model.Policy{MaxUnavailable: max}}}, Members: map[model.NodeID]model.Member{}}
@@ -129,7 +129,7 @@ func TestRoom(t *testing.T) {
 	}
 }
 
-func TestSettled(t *testing.T) {
+func TestSettledWaitsForOtherNodesToBeHealthy(t *testing.T) {
 	t.Parallel()
 	recent := func(n *upgrade.Node) { n.View.HealthySince = t0 }
 	nodes := []upgrade.Node{replica("n1"), replica("n2", recent)}

@@ -22,8 +22,8 @@ func Closed(code, format string, args ...any) Gate {
 	return Gate{code, fmt.Sprintf(format, args...)}
 }
 
-// Paused returns whether no pause holds a part. An operator's request for a rollback overrides the
-// pauses that preceded it, which then still hold the next rollout.
+// Paused returns a closed gate if a pause holds the part. A rollback that an operator requested
+// ignores earlier pauses, which stay in effect for the next rollout.
 func Paused(s model.State, pp model.PartProgress) Gate {
 	holds := func(since time.Time) bool { return pp.Status != model.PartReverting || !pp.Requested.After(since) }
 	switch {

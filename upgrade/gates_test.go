@@ -8,7 +8,7 @@ import (
 	"ferryman/upgrade"
 )
 
-func TestGates(t *testing.T) {
+func TestGatesDecideWhenANodeUpdateMayBegin(t *testing.T) {
 	t.Parallel()
 	one := 1
 	state := func(change func(*model.Policy)) model.State {
@@ -71,7 +71,7 @@ func TestGates(t *testing.T) {
 	}
 }
 
-func TestQuorum(t *testing.T) {
+func TestQuorumMustSurviveAnAgentRestart(t *testing.T) {
 	t.Parallel()
 	group := func(changes ...func(*upgrade.Node)) (out []upgrade.Node) {
 		for i, change := range changes {
@@ -111,7 +111,7 @@ func TestQuorum(t *testing.T) {
 	}
 }
 
-func TestVersions(t *testing.T) {
+func TestVersionsRefusesAThirdVersion(t *testing.T) {
 	t.Parallel()
 	goal := model.Target{Version: "2"}
 	newcomer := runs("")

@@ -69,8 +69,8 @@ func (n Node) Remedy() string {
 	return remedy + ", or remove it with `ferryman leave " + n.Name() + "`"
 }
 
-// HasLiveCopy reports whether a database of n is replicating, writable or unobservable, or is
-// fenced and that counts. Stopping it then costs a copy of the data, even if it is unhealthy.
+// HasLiveCopy reports whether a database on n is replicating, writable or unobservable, or, with
+// countFenced, fenced. Stopping it then costs a copy of the data, even if it is unhealthy.
 func (n Node) HasLiveCopy(countFenced bool) bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s model.ServiceStatus) bool {
 		in := s.Instance

@@ -69,9 +69,9 @@ func witness(n *upgrade.Node) {
 	n.Member.Witness, n.Member.Services, n.View.Status.Services = true, nil, nil
 }
 
-// TestAt checks that a node counts as updated only if its selected, launched and reported versions
-// all match the target.
-func TestAt(t *testing.T) {
+// A node counts as updated only if its selected, launched and reported versions all match the
+// target.
+func TestAtRequiresSelectedLaunchedAndReportedVersion(t *testing.T) {
 	t.Parallel()
 	v2 := model.Target{Version: "2"}
 	restart := model.Target{RestartGeneration: 1}

@@ -22,7 +22,7 @@ func Order(part model.Part, tiers []string, nodes []Node) {
 			// This case and the next apply even if the database is down.
 			return 3
 		case agents && n.Primary:
-			// A release that crashes later would cost it the lease.
+			// Update it late: if the new agent crashes after a while, the primary loses its lease.
 			return 2
 		case n.Down != "" && !agents && !n.HasLiveCopy(true):
 			return -2

@@ -17,7 +17,7 @@ func names(nodes []upgrade.Node) string {
 	return strings.Join(out, " ")
 }
 
-func TestOrder(t *testing.T) {
+func TestOrderOfNodeUpdates(t *testing.T) {
 	t.Parallel()
 	tier := func(name string) func(*upgrade.Node) {
 		return func(n *upgrade.Node) { n.Member.Services[0].Tier = name }

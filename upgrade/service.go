@@ -126,9 +126,9 @@ func nextChange(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) 
 	return do(model.OpSwitch)
 }
 
-// RestartsInPlace reports whether a rollout restarts the primary without a switchover, because a
-// switchover would lose something that only the primary has. One that rejects writes, as on a full
-// disk, might not start again.
+// RestartsInPlace reports whether a rollout restarts the primary without a switchover, which would
+// lose unreplicated objects such as logical slots. It is false for a primary that rejects writes,
+// as on a full disk, because that server might not start again.
 func RestartsInPlace(policy model.Policy, primary model.ServiceStatus) bool {
 	in := primary.Instance
 	return len(in.Unreplicated) > 0 && in.Refuses == "" && policy.PrimaryUpdate != model.PrimaryUpdateSwitchover

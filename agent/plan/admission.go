@@ -20,7 +20,8 @@ type lane struct {
 
 func laneOf(st model.Step) lane { return lane{st.Node, st.Service, st.Op.InBackupLane()} }
 
-// affectedLane differs from laneOf for upkeep that stops a service from the node's lane.
+// affectedLane is like laneOf, but for an upkeep step that stops a service it returns that
+// service's lane instead of the node's.
 func affectedLane(st model.Step) lane {
 	st.Service, _ = disruption.Stops(st)
 	return laneOf(st)
@@ -63,7 +64,7 @@ func (a *admission) admit(name model.Rule, p proposal) {
 		a.addWait(name, a.admitMove(move))
 	}
 	if (name == model.RuleUpkeep || name == model.RuleBackup) && len(a.decision.Moves) > 0 {
-		// A transition can make Apply refuse the step, and with it the whole decision.
+		// Defer these steps: a transition could make Apply refuse one, and so the whole decision.
 		p.steps = nil
 	}
 	for _, st := range p.steps {
@@ -84,8 +85,8 @@ func (a *admission) hasMove(kind model.TransitionKind) bool {
 
 // admitMove adds a transition to the decision, or returns why it must wait.
 func (a *admission) admitMove(move model.Transition) *model.Wait {
-	// A planned switchover proves only that its candidate has what the primary has now, so it would
-	// bypass the refusal to replace a primary that restarted with less data than a replica.
+	// No switchover may begin while the primary is behind a replica. It would prove only that its
+	// candidate has the primary's current data, and could lose the replica's extra writes.
 	behind := slices.ContainsFunc(a.decision.Waits, func(w model.Wait) bool { return w.Code == "primary-behind" })
 	switch room := upgrade.Room(a.c.State, a.taken, move.Node); {
 	case move.Kind == model.MoveBeginPassage && !room.Open(): // Apply asks this even of a node that is down
@@ -157,7 +158,6 @@ func (a *admission) checkBudget(st model.Step) (gate upgrade.Gate) {
 	return gate
 }
 
-// addWait adds w unless it is nil.
 func (a *admission) addWait(name model.Rule, w *model.Wait) {
 	if w != nil {
 		w.Rule = name

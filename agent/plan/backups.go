@@ -70,13 +70,13 @@ func runBackups(c *facts.Cluster, p *proposal) {
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached the primary")
 		return
 	}
-	// A failing check backs off, so it leaves the lane to the other repository in between.
+	// A failing check backs off, which frees the lane for the other repository's check.
 	for _, b := range sets {
 		if s := (backupSchedule{b, c, traits}); s.prepareIsDue() && (len(p.steps) == 0 || b == sets[0]) {
 			s.prepare(p)
 		}
 	}
-	// The repositories take turns, in case one alone would keep a lane busy.
+	// Serve the repository that has waited longest first, so that neither starves the other.
 	slices.SortStableFunc(sets, func(a, b *model.BackupSet) int {
 		return cmp.Compare(c.Steps.LastBackupWork(a.Second), c.Steps.LastBackupWork(b.Second))
 	})
@@ -105,7 +105,6 @@ func (s backupSchedule) work(p *proposal) {
 	}
 }
 
-// isRunning reports whether op is running for this repository.
 func (s backupSchedule) isRunning(op model.Op) bool {
 	return s.c.Steps.AnyOpen(func(st *model.Step) bool { return st.Op == op && st.OnSecond() == s.Second })
 }
@@ -140,14 +139,14 @@ func (s backupSchedule) prepareIsDue() bool {
 		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery || !s.Second && demotionAwaitsRepository(s.c)
 }
 
-// prepare runs on the primary, if there is one.
+// prepare proposes the check of the repository, on the primary if the cluster has one.
 func (s backupSchedule) prepare(p *proposal) {
 	c := s.c
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w backupWorker) bool {
 		return c.SinglePrimary && c.State.Standby == nil && !w.Primary
 	})
-	// A new primary must archive its predecessor's remaining WAL, which matters more than the
-	// backup work that it was given as a replica.
+	// A new primary must archive its predecessor's remaining WAL, so cancel any backup work that it
+	// was given while it was a replica.
 	switch st := backupStepOn(c, c.State.Primary.Node); {
 	case len(p.cancels) > 0: // the other repository has freed the lane for itself
 	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
@@ -161,7 +160,7 @@ func (s backupSchedule) prepare(p *proposal) {
 }
 
 func (s backupSchedule) backupIsDue() bool {
-	// If a backup does not close the gap, the next one waits for the next check of the repository.
+	// A gap in the archive triggers only one backup for each check of the repository.
 	gap := s.Catalog.Gap != "" && s.Prepare.Step > s.Create.Step || s.Catalog.Newest() == nil
 	archive := s.c.View.ArchiveOf(s.c.State, s.Second)
 	dropped := archive != nil && archive.Error == "" && archive.Dropped.After(s.Create.Began) &&
@@ -192,7 +191,8 @@ func (s backupSchedule) create(p *proposal) {
 	s.attempt(p, model.OpBackupCreate, model.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
 }
 
-// verifyIsDue lets a backup that is due at the same time go first, so that it is the one verified.
+// verifyIsDue reports whether a verification should run now. A backup that is due at the same time
+// goes first, so that the new backup is verified.
 func (s backupSchedule) verifyIsDue() bool {
 	due := s.Since
 	switch {
@@ -278,8 +278,8 @@ func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs,
 	}
 }
 
-// idleWorkers returns the workers whose lanes are free. Both repositories are usually due at the
-// same time, which is no reason to load the primary.
+// idleWorkers returns the workers whose backup lanes are free. While a replica works on the other
+// repository, it omits the primary to spare it the load, unless two attempts have failed.
 func (s backupSchedule) idleWorkers(workers []backupWorker, failures int) []backupWorker {
 	sparePrimary := failures < 2 && slices.ContainsFunc(workers, func(w backupWorker) bool {
 		st := backupStepOn(s.c, w.ID())
@@ -290,8 +290,8 @@ func (s backupSchedule) idleWorkers(workers []backupWorker, failures int) []back
 	})
 }
 
-// chooseWorker returns the best worker that did not fail last. Every third attempt goes to the
-// worst, usually the primary, in case the fault lies with all replicas.
+// chooseWorker returns the first of workers other than the one that failed last. Every third
+// attempt uses the last worker, usually the primary, in case the fault lies with all replicas.
 func chooseWorker(workers []backupWorker, failures int, failed model.NodeID) backupWorker {
 	if last := workers[len(workers)-1]; failures%3 == 2 && last.ID() != failed {
 		return last
@@ -336,9 +336,9 @@ func superviseBackupStep(c *facts.Cluster, p *proposal, st *model.Step) {
 	}
 }
 
-// upgradeNeedsBackup reports whether a rollout of another database version is ready to begin but
-// for the backup that backups.maxAgeBeforeUpgrade requires. The second repository counts only if
-// the cluster writes to no other, so that its outage holds no upgrade up.
+// upgradeNeedsBackup reports whether a database version upgrade is waiting only for the backup that
+// backups.maxAgeBeforeUpgrade requires. The second repository counts only if the cluster writes to
+// no other, so that an outage of the second repository does not block upgrades.
 func upgradeNeedsBackup(c *facts.Cluster) bool {
 	if !c.State.Rollout.Open() {
 		return false

@@ -50,9 +50,9 @@ func backupStepOn(c *facts.Cluster, node model.NodeID) *model.Step {
 	return nil
 }
 
-// runsMixedVersions reports whether the services that are backed up differ in their versions, or
-// may be about to because a database is being updated. A rollback that is stuck counts only with
-// the version that it would start.
+// runsMixedVersions reports whether the services that are backed up run different versions, or may
+// soon because a database is being updated. For a node whose rollback is stuck, the update is
+// ignored, but the version that it would start is compared.
 func runsMixedVersions(c *facts.Cluster) bool {
 	for id, update := range c.Updates() {
 		if update.Part == model.PartDatabase && !isRollbackStuck(c, id) {

@@ -32,7 +32,7 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Ser
 			p.wait("foreign-data", other.ID(), "%s has a database that this cluster did not create; "+
 				"run `ferryman adopt %[1]s` to use it, or move its data directory away", other.Name())
 		case other.ID() == n.ID():
-			// A step that timed out or was cancelled may have created it, which a retry shows.
+			// An attempt that timed out or was cancelled may have created these data, so retry it.
 			p.attempt(c, create, 0)
 		default:
 			p.wait("unheard", other.ID(), "creating the database on %s was interrupted and will be retried", other.Name())

@@ -50,7 +50,7 @@ func TestOpenUpdateInDegradedCluster(t *testing.T) {
 	})
 }
 
-func TestDemotionKeepsTheQuorum(t *testing.T) {
+func TestSurplusVoterIsNotDemotedIfQuorumWouldBeLost(t *testing.T) {
 	t.Parallel()
 	away := func(x *sit) *sit { return x.silent("n4", time.Second).silent("n5", time.Second) }
 	surplus := func() *sit { x := calm(5); x.v.Limits.MaxVoters = 3; return x }
@@ -98,7 +98,7 @@ func TestChosenPrimaryThatRestartedWaitsForTheOthers(t *testing.T) {
 	})
 }
 
-func TestRestartOfANewNode(t *testing.T) {
+func TestRestartOfANewNodeWaitsForItsInstallation(t *testing.T) {
 	t.Parallel()
 	x := calm(3).stopped("n2").requested(model.RequestRestartNode, 0, "n2").
 		service("n2", func(s *model.ServiceStatus) { s.Selected = model.Target{} })

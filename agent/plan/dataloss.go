@@ -75,7 +75,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}
 		}
-		// A Redis server that restarts can have a new history on which nothing was written.
+		// Ignore position 0: a restarted Redis server can have a new history without any writes.
 		if primaryServes && in.Diverged && in.History != "" && in.Position > 0 && c.State.Order(in.History) == 0 {
 			reportLoss(c, p, model.Loss{Node: n.ID(), Held: model.Place{History: in.History}}, fmt.Sprintf(
 				"possible data loss: %s has data up to %s, written by a primary unknown "+
@@ -86,8 +86,8 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// reportLossDuringHold does not wait for the end of a freeze or pause, because a replica's agent
-// forgets its previous position when it restarts. During a role change managePrimary reports.
+// reportLossDuringHold reports lost writes during a freeze or pause, because a replica's agent
+// forgets its previous position when it restarts. During a role change, managePrimary does that.
 func reportLossDuringHold(c *facts.Cluster, p *proposal) {
 	if c.SinglePrimary && c.State.Standby == nil && health.RoleChange(c) == "" && !c.State.Restore.BlocksWrites() {
 		reportDiscardedWrites(c, p)
@@ -103,8 +103,8 @@ func reportReplicaAhead(c *facts.Cluster, p *proposal, loss model.Loss, primary 
 		c.Name(loss.Node), loss.Held, c.Name(primary), loss.Kept, facts.Clock(at)))
 }
 
-// reportLoss records a loss as an event, once. The transition that carries it also marks its node
-// active, so it is addressed to a node that is active already and cannot end a maintenance.
+// reportLoss records a loss as an event, once. It uses a MoveWant transition, which also marks its
+// node active, so it picks a node that is active already in order not to end a maintenance.
 func reportLoss(c *facts.Cluster, p *proposal, loss model.Loss, text string) {
 	if c.State.LossReported(loss) {
 		return

@@ -195,7 +195,7 @@ func TestUnacknowledgedWritesAreNotReportedAsDataLoss(t *testing.T) {
 	}
 }
 
-// The hosts were stopped one by one, and n2, which was the first, is also the first to return.
+// The hosts were stopped one by one. n2 was stopped first, so it is behind, and it returns first.
 func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 	t.Parallel()
 	// answered is a failover that began when this leader was elected, d ago. Only n2 has answered.

@@ -22,9 +22,9 @@ func isDemoting(c *facts.Cluster) bool {
 	if final, fenced := c.State.DemotionProof(c.Now); fenced {
 		return !positions.AnyReplicaAheadOf(c, final) // a kill may have cut the shutdown short
 	}
-	// A primary that has restarted may be behind a replica, so it is first compared and made
-	// writable. So is one that crashed during the fence, because only a clean shutdown gives a
-	// final position.
+	// A restarted primary may be behind a replica, so the demotion waits until it is writable
+	// again. The same applies after a crash during the fence: only a clean shutdown gives a final
+	// position.
 	primary, svc := c.State.Primary, c.PrimaryService()
 	fences := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
 	in, last := svc.Instance, fences.Last()
@@ -61,7 +61,7 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 	if check == nil {
 		return true
 	}
-	// The repository rejects a cluster that another has replaced, whose writes must stop at once.
+	// Invalid means that another cluster has replaced this one, so writes must stop at once.
 	if result := check.Outcome.Result.Backup; result != nil && result.Invalid {
 		return false
 	}

@@ -66,16 +66,15 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 }
 
-// lowerUnobservedDurability keeps an unobservable primary from waiting for more replicas than it
-// must. Its own report is incomplete, so its setting is taken from the step history, and is never
-// raised.
+// lowerUnobservedDurability lowers the synchronous replica count of a primary that cannot be
+// queried, if it is higher than needed. The count comes from the step history and is never raised.
 func lowerUnobservedDurability(c *facts.Cluster, p *proposal, setting *model.Sync) {
 	primary := c.State.Primary
 	if c.State.Accepted.Document.Database.Durability == model.DurabilityPreferred {
 		setting.Replicas = min(setting.Replicas, replication.ConfirmingReplicas(c))
 	}
 	current := max(primary.SyncReplicas, c.Steps.LastSyncCount())
-	// A step lowers the committed count even if it then fails.
+	// A sync step lowers the committed count even if it fails, so retry a failed one.
 	retry := setting.Replicas == current && c.Steps.LastAttemptFailed(primary.Node, primary.Slot, model.OpSync)
 	if setting.Replicas < current || retry {
 		attemptSync(c, p, setting)
@@ -89,8 +88,8 @@ func attemptSync(c *facts.Cluster, p *proposal, setting *model.Sync) {
 	}, 0)
 }
 
-// commitSyncCount commits how many replicas have each acknowledged write. A higher number counts
-// only once that many replicas have caught up with what was acknowledged under the lower one.
+// commitSyncCount commits the number of replicas that are guaranteed to have every acknowledged
+// write. It raises the number only once that many replicas have caught up with the earlier writes.
 func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in, committed := c.PrimaryService().Instance, c.State.Primary.SyncReplicas
 	observed := n.View.Reachable && in.Running && in.Writable && in.Unobservable == "" && c.State.Switchover == nil
@@ -106,7 +105,7 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 // commitSyncSet keeps State.Asynchronous in line with the replicas that the primary waits for. A
-// member is left out only once enough others have every write that it may have confirmed.
+// member becomes asynchronous only once enough others have every write that it may have confirmed.
 func commitSyncSet(c *facts.Cluster, p *proposal) {
 	s, in := &c.State, c.PrimaryService().Instance
 	if !health.PrimaryHealthy(c) || in.SyncReplicas == 0 || s.Format < model.FormatControls {

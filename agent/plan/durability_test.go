@@ -32,7 +32,7 @@ func withDurability(d model.Durability, wanted, now int, replicas ...string) *si
 	})
 }
 
-func TestDurability(t *testing.T) {
+func TestSynchronousReplicationFollowsTheDurabilitySetting(t *testing.T) {
 	t.Parallel()
 	const required, preferred, local = model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal
 	behind := func(in *instance) { in.Position = 69 }

@@ -103,8 +103,8 @@ func (f failover) fence(p *proposal) {
 	}
 }
 
-// catchUp has the candidate replicate from a replica that is ahead and is never promoted. The
-// survey then asks the candidate again. If that keeps failing, it is retried and needs an operator.
+// catchUp has the candidate replicate from a replica that is ahead but may never be promoted. The
+// survey then asks the candidate again. After repeated failures it also asks for an operator.
 func (f failover) catchUp(p *proposal) {
 	c := f.c
 	source, _ := c.Node(f.verdict.Ahead)

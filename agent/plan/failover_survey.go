@@ -17,7 +17,6 @@ import (
 // answerLifetime is the age at which an answer that may have changed is requested again.
 const answerLifetime = 10 * time.Second
 
-// question returns the step that asks a node for its position.
 func (f failover) question(node model.NodeID) model.Step {
 	return model.Step{
 		Op: model.OpPreflight, Node: node, Service: f.Slot, Deadline: f.c.Policy.WriteBudget,
@@ -135,7 +134,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return false
 	}
 	attempts, patience := 2, facts.SurveyPatience
-	// Without a quorum of answers only the old primary can be chosen, and it would fail again.
+	// Wait longer if, without more answers, the old primary would be chosen and would fail again.
 	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From) || f.favorsBrokenPrimary()
 	if needed || f.election.MayBeAheadOfAnswers(svc.Instance) {
 		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
@@ -148,8 +147,8 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
-// wasAhead reports whether the survey is new, and a replica that hangs or is being restarted was
-// last seen ahead of every answer so far.
+// wasAhead reports whether svc, a replica that hangs or is being restarted, was last seen ahead of
+// every answer so far. It is false once the survey has lasted for SurveyPatience.
 func (f failover) wasAhead(svc model.ServiceStatus) bool {
 	first := f.c.Steps.ByID(f.Survey)
 	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience &&
@@ -179,8 +178,8 @@ func (f failover) cancelObsoleteSteps(p *proposal, node model.NodeID, survey uin
 	})
 }
 
-// isObsolete reports whether a failover cancels st. It spares clones, starts and stops, and the
-// questions of its own survey, whose first step ID is given; that is 0 before the survey.
+// isObsolete reports whether a failover cancels st. Clones, starts, stops and the failover's own
+// position queries are spared. survey is the ID of the survey's first step, or 0 before the survey.
 func isObsolete(st *model.Step, survey uint64) bool {
 	switch st.Op {
 	case model.OpFollow, model.OpVerify, model.OpPreflight, model.OpCheckpoint,

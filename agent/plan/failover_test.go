@@ -35,7 +35,7 @@ func (x *sit) leaseClosed(quiet time.Duration) *sit {
 // failingOver returns a cluster that is failing over from an unreachable host.
 func failingOver(nodes int) *sit { return watched(nodes).silent("n1", 6*time.Second).failing(nil) }
 
-// safe is like failingOver, after the lease has expired.
+// safe is like failingOver, but the old primary's lease has expired.
 func safe(nodes int) *sit { return fencedNow(failingOver(nodes)) }
 
 func fencedNow(x *sit) *sit {

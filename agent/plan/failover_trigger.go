@@ -25,7 +25,7 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked 
 		if failure = health.PrimaryFailure(c, n); failure == "" {
 			return "", nil
 		}
-		// A failover kills the primary, so while it has its lease there must be a replacement.
+		// A failover kills the primary, so do not begin one unless a replica can be promoted.
 		if why := survey.WhyNoFailoverCandidate(c); why != "" {
 			return "", wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
 				"promoted safely: %s; fix the primary, or accept possible data loss: stop it and run "+

@@ -24,7 +24,7 @@ func leased(change func(*model.Lease, *model.LeaseView)) *sit {
 	return x
 }
 
-// A lease from before failover was switched to manual may be released at any moment.
+// A lease with an old serial predates a switch to manual failover, and may be released at any time.
 func TestLeaseIsEnforcedOnlyWithCurrentSerial(t *testing.T) {
 	t.Parallel()
 	offered := func(serial uint64) *sit {

@@ -59,7 +59,7 @@ func (x *sit) lead(name string) *sit { x.v.Self = model.NodeID(name); return x }
 
 func (x *sit) leaseStableFor(d time.Duration) *sit { x.v.Lease.Steady = model.Duration(d); return x }
 
-func TestLease(t *testing.T) {
+func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 	t.Parallel()
 	offered := func() *sit { return automatic(3).lease(5*second, 5*second, false) }
 	held := func() *sit { return offered().holdsLease(3, 5*second) }
@@ -160,7 +160,7 @@ func TestLease(t *testing.T) {
 	})
 }
 
-func TestSyncReplicas(t *testing.T) {
+func TestSyncReplicaCountIsCommittedOnceReplicasCatchUp(t *testing.T) {
 	t.Parallel()
 	syncs := func(x *sit, n int) *sit {
 		return x.instance("n1", func(in *instance) { in.SyncReplicas = n })
@@ -187,8 +187,9 @@ func TestSyncReplicas(t *testing.T) {
 	})
 }
 
-// A primary that its fence shuts down stays down while its agent is stopped.
-func TestStoppingPrimaryStaysIfCommitsNeedIt(t *testing.T) {
+// With a fence that shuts it down, the old primary stays down while its agent is stopped, and
+// cannot confirm the new primary's commits.
+func TestNoSwitchoverFromAStoppingPrimaryIfCommitsWouldBlock(t *testing.T) {
 	t.Parallel()
 	stopping := func(fenceStops bool) *sit {
 		x := sync(watched(3), 1).member("n1", maintenance(15*time.Minute))

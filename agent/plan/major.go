@@ -19,7 +19,7 @@ import (
 // promoting the databases is left to the ordinary rules.
 
 const (
-	// Checks read the whole schema, and statistics a sample of every table.
+	// The rehearsal reads the whole schema, and ANALYZE samples every table, so both can take long.
 	rehearsalDeadline = model.Duration(2 * time.Hour)
 	analyzeDeadline   = model.Duration(48 * time.Hour)
 )
@@ -40,8 +40,8 @@ func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
 		c.State.AwaitsMajorUpgrade(r.PartProgress) && (c.State.Major.Undecided() || able)
 }
 
-// followsMajor reports whether a part is the one of a committed upgrade or of its undo, or asks for
-// a lower major version since. Such a part must not update any node.
+// followsMajor reports whether r belongs to a committed major upgrade or to its undo, or asks for a
+// lower major version after such an upgrade. Such a part must not update any node.
 func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	switch m := c.State.Major; {
 	case m == nil || r.Part != model.PartDatabase:
@@ -49,8 +49,8 @@ func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	case r.Status == model.PartReverting:
 		return m.In(model.MajorUndone) && r.Requested.Equal(m.Since)
 	}
-	// The preflight would refuse that too, but not on a node that has been reset and is still
-	// empty.
+	// The preflight refuses a lower major version too, but not on a node that has been reset and is
+	// still empty.
 	lowers := r.To.Major() > 0 && r.To.Major() < r.From.Major() && !c.State.AwaitsMajorUpgrade(r.PartProgress)
 	return r.Status == model.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
@@ -108,8 +108,7 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// runMajor advances the major upgrade, and brings up to date the nodes that an ended one has left
-// behind.
+// runMajor advances the major upgrade. After its end, it updates the nodes that were left behind.
 func runMajor(c *facts.Cluster, p *proposal) {
 	m := major{c.State.Major, c}
 	if m.MajorUpgrade == nil {
@@ -218,8 +217,8 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 		attempt(model.OpReservePromote, m.From)
 	case stage == model.StagePrepared || stage == model.StageHalted:
 		p.attempt(c, m.replicaStep(n), m.FirstStep)
-	// The remaining work is not urgent, and the old data may still be needed, unless a restore is
-	// about to replace all data.
+	// Replacing this node's data is not urgent, and they may still be needed. The exception is a
+	// restore that is about to replace all data.
 	case m.whyNotReplaced(n) != "" && (stage != model.StageObsolete || !c.State.Restore.Open() || c.State.Frozen != nil):
 		if stage == model.StageObsolete {
 			p.wait("major-upgrade", n.ID(), "%s will be cloned once %s", n.Name(), m.whyNotReplaced(n))
@@ -275,8 +274,8 @@ func (m major) isAnyReplicaLate() bool {
 	})
 }
 
-// majorMayRestorePrimary reports whether the primary is down because of a major upgrade that is
-// about to hand it to repair.
+// majorMayRestorePrimary reports whether the primary is down for a major upgrade, and the repair
+// rule is about to be allowed to start it again.
 func majorMayRestorePrimary(c *facts.Cluster) bool {
 	m, primary := c.State.Major, c.State.Primary
 	if m == nil || m.Fenced.IsZero() {

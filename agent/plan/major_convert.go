@@ -52,7 +52,7 @@ func (m major) convert(p *proposal) {
 	}
 }
 
-// whyDowntimeEnds returns why the primary must not stay stopped for st any longer, or "".
+// whyDowntimeEnds returns why the downtime must be aborted instead of waiting for st on n, or "".
 func (m major) whyDowntimeEnds(st model.Step, n upgrade.Node) string {
 	switch limit := m.c.State.MaxMajorDowntime(); {
 	case m.failure(st, 1) != "":
@@ -88,8 +88,8 @@ func (m major) whyNotConverted(n upgrade.Node) string {
 	return m.failure(m.replicaStep(n), 2)
 }
 
-// judgeReplicas reports whether the replicas allow the commit, or why they never will. It needs the
-// reserve, one converted replica if there is any, and as many running ones as confirm a write.
+// judgeReplicas reports whether the replicas allow the commit, or why they never will. The commit
+// needs the reserve, one converted replica (if any exist), and enough synchronous replicas.
 func (m major) judgeReplicas() (ready bool, hopeless string) {
 	var replicas, converted, confirming, possible, mayConfirm int
 	var lost string

@@ -24,7 +24,7 @@ func (m major) keepReserve(p *proposal, n upgrade.Node) {
 	switch {
 	case !n.View.Reachable || n.Member.Want != model.WantActive:
 	case m.Nodes[n.ID()] == model.StageHalted:
-		// It needs the slots that the primary creates, unless an undo is to do without the primary.
+		// Wait for the primary to create the replication slots, unless an undo may go without it.
 		if health.PrimaryHealthy(c) || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
 			p.attempt(c, m.step(model.OpReserveFollow, n.ID(), m.From), m.FirstStep)
 		}
@@ -119,13 +119,12 @@ func (m major) checkUndo(p *proposal) {
 	}
 }
 
-// isPrimaryHopeless reports whether an undo can expect no working primary, and can make sure that
-// the recorded one accepts no writes. Repair and failover get their chance first, because with
-// their help it loses nothing. check is the step that it runs as soon as there is a working
-// primary.
+// isPrimaryHopeless reports whether an undo should proceed without a working primary, which
+// requires that the recorded primary can be fenced. Repair and failover get their chance first,
+// because the undo then loses no writes. check is the step that the undo runs on a working primary.
 func (m major) isPrimaryHopeless(check model.Step) bool {
 	c, f := m.c, m.c.State.Failover
-	// A version that starts nowhere has a new primary after each failover.
+	// Time this from the undo's start: if no node can start, failovers keep changing the primary.
 	waited := !health.PrimaryHealthy(c) && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
 	return (m.primaryIsStranded() || waited) && (c.PrimaryReachable() || c.State.FencedByFailover()) &&
 		(f == nil || c.Elapsed(f.Began) >= facts.ReportGrace)

@@ -43,7 +43,6 @@ func changeRaft(c *facts.Cluster, p *proposal, op model.Op, node model.NodeID) {
 	p.attempt(c, model.Step{Op: op, Node: node, Deadline: minuteDeadline}, 0)
 }
 
-// firstNode returns the first of nodes that matches, or nil.
 func firstNode(nodes []upgrade.Node, match func(upgrade.Node) bool) *upgrade.Node {
 	if i := slices.IndexFunc(nodes, match); i >= 0 {
 		return &nodes[i]

@@ -16,8 +16,8 @@ import (
 // noProvisionerFor is how long the leader believes an API server that said it cannot create hosts.
 const noProvisionerFor = time.Hour
 
-// grow requests hosts until want nodes are there. Leaving nodes are added to the total, because the
-// API server counts them and they may have to stay until their replacement has joined.
+// grow requests hosts until the cluster has want nodes. Leaving nodes are added to the total,
+// because the API server counts them and they may have to stay until their replacement has joined.
 func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	args := model.Args{Total: want, Roles: nodes.roles}
 	for _, n := range nodes.replaceable {

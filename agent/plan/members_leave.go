@@ -141,7 +141,6 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 }
 
-// transferLeadership moves Raft leadership off the leaving node n.
 func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
 		args := model.Args{To: to}

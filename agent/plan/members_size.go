@@ -52,7 +52,7 @@ func resize(c *facts.Cluster, p *proposal) {
 	}
 	nodes.kept = len(hosts) - len(nodes.replaceable)
 
-	// A host is removed only after the topology has stopped using it, or others run its services.
+	// A dead host is removed only once the topology no longer uses it and others run its services.
 	replaced := firstNode(nodes.replaceable, func(n upgrade.Node) bool {
 		return !topology.IsInTopology(c, n) && (c.HasRoles() || topology.UncoveredService(c, n, nodes.live) == "")
 	})
@@ -144,8 +144,8 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	return ""
 }
 
-// shrink removes one surplus node. An API server that chooses by itself which host to stop is asked
-// only if any node may go; the chosen node then leaves when it is stopped.
+// shrink removes one surplus node. If the API server chooses which host to stop, it is asked to do
+// so only when every node could be removed; the chosen node leaves when it is stopped.
 func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	postpone := func(node model.NodeID, format string, args ...any) {
 		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
@@ -153,7 +153,7 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	}
 	grace := c.View.Limits.ProvisionTimeout.Std()
 	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == model.WantLeaving })
-	// An operator who adds a host raises the number of nodes at about the same time.
+	// Spare a node that has just joined: the operator may be about to raise the node count.
 	newcomer := firstNode(live, func(n upgrade.Node) bool {
 		return n.Member.Joined.After(c.State.Accepted.At) && c.Now.Sub(n.Member.Joined) < grace
 	})

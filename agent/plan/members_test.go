@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestMembers(t *testing.T) {
+func TestMemberAdmissionMaintenanceAndRemoval(t *testing.T) {
 	t.Parallel()
 	newcomer := func() *sit { // n4 has joined and is not in the Raft group yet
 		x := calm(3).add("n4").document(nodes(4))
@@ -147,7 +147,7 @@ func TestNeededReplicasAreNotRemoved(t *testing.T) {
 // stopReplicating makes a replica stop replicating.
 func stopReplicating(in *model.Instance) { in.Streaming, in.Following = false, "" }
 
-func TestDeadNodes(t *testing.T) {
+func TestDeadNodeIsReplacedBeforeItIsRemoved(t *testing.T) {
 	t.Parallel()
 	dead := func() *sit { return calm(3).silent("n3", time.Minute) }
 	asked := func(x *sit, at time.Duration, total int, lost ...string) *sit {
@@ -192,7 +192,7 @@ func TestDeadNodes(t *testing.T) {
 	})
 }
 
-func TestHostRequests(t *testing.T) {
+func TestWhenHostsAreRequestedFromTheAPIServer(t *testing.T) {
 	t.Parallel()
 	grow := func() *sit { return calm(3).document(nodes(5)) }
 	shrink := func() *sit { return calm(3).document(nodes(2)) }

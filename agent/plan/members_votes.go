@@ -74,8 +74,8 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 }
 
 // isOnlyVoteFor reports whether the cluster can have only one voter, and a working primary is among
-// nodes. That vote belongs to the primary, or losing the other host would keep a restarted primary
-// read-only. Moving it takes a new vote, a leadership transfer and a demotion.
+// nodes. The primary should be that voter: otherwise, losing the voter's host would leave a
+// restarted primary read-only. Moving the vote takes a new vote, a leader transfer and a demotion.
 func isOnlyVoteFor(c *facts.Cluster, s seats, nodes []upgrade.Node) bool {
 	self, _ := c.Node(c.View.Self)
 	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && health.PrimaryHealthy(c) &&

@@ -49,7 +49,6 @@ func Next(s model.State, v model.View, now time.Time) model.Decision {
 	return recloneSuperseded(c, d)
 }
 
-// only returns a decision that consists of one wait.
 func only(name model.Rule, w *model.Wait) model.Decision {
 	w.Rule = name
 	return model.Decision{Waits: []model.Wait{*w}}

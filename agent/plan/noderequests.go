@@ -103,8 +103,8 @@ func isBackInService(c *facts.Cluster, n upgrade.Node, last *model.Step) bool {
 	return n.Down == "" && !last.Open() && !stale && !uncounted && health.RoleChange(c) == ""
 }
 
-// requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts
-// as a restart, such as the one after a switchover that shut the server down.
+// requestSteps returns the attempts that fulfil r for one service if they succeed. Any start counts
+// as a restart, even the start after a switchover that shut the server down.
 func requestSteps(c *facts.Cluster, n upgrade.Node, r model.NodeRequest) steplog.Attempts {
 	attempts := func(op model.Op) steplog.Attempts { return c.Steps.Attempts(n.ID(), n.Slot, op, r.FirstStep) }
 	if r.Kind == model.RequestReinit {

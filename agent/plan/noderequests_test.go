@@ -17,7 +17,7 @@ func (x *sit) requested(kind model.RequestKind, age time.Duration, ids ...model.
 	return x
 }
 
-func TestNodeRequests(t *testing.T) {
+func TestNodeRestartAndReinitRequests(t *testing.T) {
 	t.Parallel()
 	const clone = "clone n2 epoch 3 from n1:5000 force"
 	restart := func(x *sit, ids ...model.NodeID) *sit {

@@ -16,7 +16,7 @@ func (x *sit) set(settings model.NodeSettings, names ...string) *sit {
 	})
 }
 
-func TestNodeSettings(t *testing.T) {
+func TestNodeSettingsInfluenceTheChoiceOfPrimary(t *testing.T) {
 	t.Parallel()
 	never, first := model.NodeSettings{NeverPromote: true}, model.NodeSettings{FailoverPriority: 5}
 	delayed := model.NodeSettings{ApplyDelay: seconds(3600)}

@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRestoreKeepsWritesUnlessReplicasCanFollow(t *testing.T) {
+func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		disk    model.Disk

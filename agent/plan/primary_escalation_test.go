@@ -51,7 +51,7 @@ func TestFailingStepsEscalate(t *testing.T) {
 	})
 }
 
-func TestUnrequestedSwitchover(t *testing.T) {
+func TestAutomaticSwitchoverFromALeavingOrFailingPrimary(t *testing.T) {
 	t.Parallel()
 	leaves := func() *sit { return calm(4).document(nodes(3)).member("n1", leaving) }
 	withSlot := func(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }

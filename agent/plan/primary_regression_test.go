@@ -56,7 +56,7 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 	})
 }
 
-func TestRequiredDurabilityBeforeItsCountIsCommitted(t *testing.T) {
+func TestRequiredDurabilityAppliesBeforeTheSyncCountIsCommitted(t *testing.T) {
 	t.Parallel()
 	required := func(x *sit) *sit {
 		x.s.Primary.SyncReplicas = 0
@@ -74,7 +74,7 @@ func TestRequiredDurabilityBeforeItsCountIsCommitted(t *testing.T) {
 
 // A Redis server that loads its AOF counts from zero after its promotion, and changes its
 // replication ID again when the first replica connects.
-func TestOffsetsFromBeforeARenumberingAreNotAhead(t *testing.T) {
+func TestOldOffsetsDoNotCountAsAheadAfterRedisResetsItsOffset(t *testing.T) {
 	t.Parallel()
 	restarted := func(promotedAt uint64) *sit {
 		x := calm(3).did(model.OpPromote, "n1", func(st *step) {
@@ -113,7 +113,7 @@ func TestOldPrimaryOnAnUnrecordedHistory(t *testing.T) {
 	})
 }
 
-func TestPrimaryThatIsNotPromotedYet(t *testing.T) {
+func TestElectedPrimaryWithoutARecordedPromotion(t *testing.T) {
 	t.Parallel()
 	chosen := func() *sit {
 		x := calm(3).primaryReadOnly()

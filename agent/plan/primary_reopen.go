@@ -59,11 +59,11 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 
 // reopenUnlessBehind compares the read-only primary n with its replicas before making it writable.
 func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	// A primary that this leader has just chosen was compared then. Waiting for the failed host
-	// would only extend the outage. A restart since then may have cost it data, though.
+	// A primary that this leader has just elected needs no new comparison, unless it has restarted
+	// since and may have lost data. Waiting for the failed host would only extend the outage.
 	justChosen := c.State.Primary.History == "" && c.State.Primary.Since.After(c.View.Since) &&
 		!c.Steps.PrimaryRestartedInEpoch()
-	// Nor can a replica be ahead of a primary that was fenced and has kept running.
+	// No replica can be ahead of a primary that was fenced and has kept running.
 	in := c.PrimaryService().Instance
 	keptRunning := in.Fenced && in.Role == model.RolePrimary
 
@@ -109,7 +109,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
 			behind, fmt.Sprintf(format, args...), to.Name())
 	}
-	// A leaving node is the primary only until the others have its data.
+	// A leaving node may take over, but only until the others have replicated its data.
 	leaving := to.Member.Want == model.WantLeaving
 	switch {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
@@ -186,7 +186,7 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"`ferryman resume --authoritative %[1]s --yes`; to use another node's data, run `ferryman "+
 			"failover NODE --primary-is-dead`", n.Name(), model.HistoryText(in.History))
 	case syncReplicas < primary.SyncReplicas:
-		// It started with weaker durability. Commit that before it acknowledges a write.
+		// The primary started with fewer synchronous replicas. Commit that before it takes writes.
 		commitSync(c, p, syncReplicas, nil)
 	case fenced:
 		resumeWrites(c, p, n, model.OpUnfence)

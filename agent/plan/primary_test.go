@@ -28,7 +28,7 @@ func withoutPrimary() *sit {
 	return x
 }
 
-func TestPrimary(t *testing.T) {
+func TestExactlyOnePrimaryIsKeptWritable(t *testing.T) {
 	t.Parallel()
 	notWritable := func(in *instance) { in.Writable = false }
 	another := func(in *instance) { in.History = "g" }

@@ -31,10 +31,8 @@ func wait(code string, node model.NodeID, format string, args ...any) *model.Wai
 	return &model.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
 }
 
-// refusal returns an error that wraps model.ErrRefused.
 func refusal(why string) error { return fmt.Errorf("%w: %s", model.ErrRefused, why) }
 
-// add adds w unless it is nil.
 func (p *proposal) add(w *model.Wait) {
 	if w != nil && !slices.Contains(p.waits, *w) { // the services of one node can share a wait
 		p.waits = append(p.waits, *w)

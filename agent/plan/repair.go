@@ -115,7 +115,7 @@ func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus,
 		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpInitialise, 0)) == 0
 	switch {
 	case svc.Instance.Reason == model.NotObserved:
-		// It is probably running, and a needless start would count toward a crash loop.
+		// The service is probably running, and a needless start would count toward a crash loop.
 		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
@@ -144,8 +144,8 @@ func isUnpersisted(svc model.ServiceStatus, target model.Target) bool {
 		upgrade.Selects(svc, target) && svc.Up() && in.Running
 }
 
-// whyNotReconfigured returns a wait if an unpersisted service is already working on it or cannot
-// be reconfigured now, or nil.
+// whyNotReconfigured returns a wait if a service that is not saving its writes to disk is already
+// busy fixing that, or cannot be reconfigured now. Otherwise it returns nil.
 func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	cause := svc.Instance.Unsaved
 	last := c.Steps.LastClosed(n.ID(), svc.Slot, model.OpConfigure, 0)

@@ -93,7 +93,7 @@ func (r failingReplica) reconnect(next upgrade.Next) upgrade.Next {
 	last := r.tried.LastFollow
 	switch {
 	case next.Done && r.n.Settings.ApplyDelay > 0:
-		// Reconnecting would replay the delayed WAL; its engine asks when that is needed.
+		// Reconnecting a delayed replica would replay its WAL early, so wait until its engine asks.
 	case r.tried.Follows >= facts.MaxAttempts && len(last.Result.Blockers) == 0 && r.mayRestart():
 		return r.restart()
 	case next.Done && (last == nil || r.c.Now.Sub(last.Ended) >= facts.Backoff(r.tried.Follows)):
@@ -129,7 +129,6 @@ func (r failingReplica) restart() upgrade.Next {
 	return upgrade.Next{Op: model.OpStop, Service: r.svc.Slot}
 }
 
-// fromPrimary returns an operation whose source is the primary.
 func (r failingReplica) fromPrimary(op model.Op) upgrade.Next {
 	args := targetArgs(r.c, r.svc.Selected)
 	args.From, args.Epoch = r.c.PrimaryService().Address, r.c.State.Primary.Epoch

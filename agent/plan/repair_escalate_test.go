@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRepairEscalates(t *testing.T) {
+func TestRepairTriesStrongerRemediesOnAFailingReplica(t *testing.T) {
 	t.Parallel()
 	const follow, clone = "follow n2 epoch 3 from n1:5000", "clone n2 epoch 3 from n1:5000"
 	earlier := ago(2 * time.Minute)

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRepair(t *testing.T) {
+func TestRepairInitializesAndStartsServices(t *testing.T) {
 	t.Parallel()
 	empty := func(x *sit) *sit { x.s.Initialised = false; return x }
 	newcomer := func(x *sit) *sit {

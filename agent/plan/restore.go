@@ -17,7 +17,6 @@ import (
 // for the copy's node and activates the copy. Repair then starts it, restorePrimary promotes it,
 // and the other nodes are re-cloned as superseded. Its phase is stored in State.Restore.
 
-// restore is the restore in progress.
 type restore struct {
 	*model.Restore
 	c    *facts.Cluster
@@ -88,8 +87,8 @@ func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "". After the commit
-// only a bootstrap can do that, because the cluster then has no other data.
+// whyNodeIsGivenUp returns why the restore must abandon its node, or "". After the commit, only a
+// bootstrap from backups may abandon its node, because that cluster has no other data to lose.
 func (r restore) whyNodeIsGivenUp() string {
 	c := r.c
 	switch {
@@ -121,7 +120,8 @@ func restoreCommits(c *facts.Cluster) bool {
 // whyNotReady returns why the copy cannot take over now, or nil.
 func (r restore) whyNotReady() *model.Wait {
 	c := r.c
-	// An update needs a primary in order to finish, and the restore may be the only way to get one.
+	// Do not wait for a node update that needs a primary: only the restore may be able to supply
+	// one.
 	stuck := c.Rollout(model.PartDatabase).Status == model.PartHalted ||
 		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
@@ -140,7 +140,7 @@ func (r restore) whyNotReady() *model.Wait {
 	return nil
 }
 
-// orCancel completes the advice of a wait before the commit.
+// orCancel returns the end of a wait message, which says how to cancel the uncommitted restore.
 func (r restore) orCancel() string {
 	if r.Bootstrap {
 		return ", or publish a desired state without backups.bootstrap"
@@ -185,7 +185,7 @@ func (r restore) workers() []backupWorker {
 		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.State.Major.Holds(w.ID()) && (!r.Bootstrap || w.Service.Up())
 		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})
-	// The node becomes the primary, so the operator's preferences count among the replicas.
+	// The chosen node becomes the primary, so order the replicas by failover priority.
 	slices.SortStableFunc(workers, func(a, b backupWorker) int {
 		if a.Primary || b.Primary {
 			return 0
@@ -206,7 +206,7 @@ func (r restore) step(op model.Op) model.Step {
 	return st
 }
 
-// copy proposes the one step of its phase, whose outcome ends the phase.
+// copy proposes the step that restores the backup into a copy. Its outcome ends the phase.
 func (r restore) copy(p *proposal) {
 	p.wait("restore", r.Node, "%s is restoring a copy of the database (recovery target: %s)", r.node.Name(), r.Target)
 	if !r.c.Steps.IsRunning(model.OpRestoreCopy) {

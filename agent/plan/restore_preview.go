@@ -23,8 +23,8 @@ type RestorePreview struct {
 	NeedsEmpty bool
 	// Obstacle is why the copy could not replace the cluster's data now, or "".
 	Obstacle string
-	// Found says where a target that NeedsSearch lies. It is left to a caller that can read the
-	// repository.
+	// Found describes where in the archive the target lies, if the target NeedsSearch. It is filled
+	// in by a caller that can read the repository.
 	Found string
 }
 
@@ -60,8 +60,9 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	case err != nil && catalog.Omitted > 0 && (unlisted || t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
 		return preview, nil // the node decides, by the whole catalog
 	case err != nil && catalog.EndsBefore(t) && (r.BackupStatusOf(b.Second).EndUnknown || b.FullFrom > 0 && !t.Time.After(r.Time)):
-		// The node finds out where the archive ends. After a restore, the listed range grows only
-		// once a new backup exists, although an older one leads to the present.
+		// The archive may extend beyond the listed range, so let the node check the target. After a
+		// restore the range grows only with a new backup, although an older one can reach the
+		// target.
 		preview.Backup, err = catalog.Base(model.RestoreTarget{FromBackup: t.FromBackup}, true)
 	case err == nil && !traits.PointInTime && t.Backup == "":
 		preview.Target, err = model.RestoreTarget{Backup: preview.Backup.ID}, catalog.CheckSound(preview.Backup.ID, b.Damaged)
@@ -72,7 +73,7 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 // reachableRanges returns the catalog's ranges as they will be when a healthy primary has archived
 // everything.
 func reachableRanges(c *facts.Cluster, r model.Report, b *model.BackupSet) []model.RestoreRange {
-	// The damage may lie after the target, so an operator is allowed to try.
+	// Ignore known damage: it may lie after the target, so an operator is allowed to try.
 	undamaged := *b.BackupState
 	undamaged.Damaged, r.State.Backups, r.State.SecondBackups = nil, &undamaged, &undamaged
 	status := r.BackupStatusOf(b.Second)

@@ -153,7 +153,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	case c.State.Stale() && r.Status != model.PartReverting:
 		// No update begins toward a goal that is no longer wanted.
 	case r.First && r.Part == model.PartDatabase && (c.SinglePrimary || !c.HasRoles() && isInstalling(c)):
-		// Repair does the first installation. With a primary, choosing the first one completes it.
+		// The repair rule does the first installation. Choosing the first primary completes it.
 		p.wait("installing", remaining[0].ID(), "waiting for the initial installation of %s on %s",
 			describe(r.To.Target), facts.Count(len(c.Serving), "node"))
 	default:
@@ -253,8 +253,8 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *model.Wait {
 			return wait("first-commit", "", "the rollout will be complete when clients can commit: %s", w.Reason)
 		}
 	}
-	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary
-	// or with roles, that has been established.
+	// Later rollouts roll back to the first version, so it must be seen to work. For an engine with
+	// a primary or with roles, that is already established here.
 	unproven := r.First && r.Part == model.PartDatabase && !c.SinglePrimary && !c.HasRoles()
 	if len(r.Carried) == 0 && !unproven {
 		return nil
@@ -277,8 +277,8 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *model.Wait {
 	return nil
 }
 
-// recoversDatabase reports whether the desired state in effect has given the cluster its primary,
-// by a bootstrap from backups or a promotion. A recovery script starts the applications after that.
+// recoversDatabase reports whether the accepted desired state gave the cluster its primary, by a
+// bootstrap from backups or a standby promotion. Recovery scripts wait for such a rollout to end.
 func recoversDatabase(c *facts.Cluster) bool {
 	s := &c.State
 	if policy := s.StandbyPolicy(); policy != nil {
@@ -304,7 +304,6 @@ func movePart(p *proposal, r facts.Rollout, status model.PartStatus, reason stri
 	p.move(model.Transition{Kind: model.MovePart, Part: r.Part, Status: status, Reason: reason})
 }
 
-// describe names a target in messages.
 func describe(t model.Target) string {
 	if t.Version == "" {
 		return "the desired configuration"

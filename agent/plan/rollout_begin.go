@@ -44,7 +44,8 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		limit = 1 // an agent may be a voter, and the quorum is judged again once it is back
 	}
 	for _, n := range q.due {
-		// An update that begins with its parameters would otherwise be judged only at its stop.
+		// Check the budget before n joins a wave; an update may set parameters long before its
+		// stop.
 		cannotJoin := waves && len(q.open) > 0 && !q.budget.Admit(n.ID(), n.Slot, disruption.Update).Open()
 		if _, open := q.open[n.ID()]; open || len(q.open) >= limit || cannotJoin {
 			continue
@@ -153,8 +154,8 @@ func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 	return u.blocker(q.budget, u.next())
 }
 
-// checkVersions returns a wait if n would add a third version beside one that no preflight has
-// compared with it.
+// checkVersions returns a wait if updating n would add a third version to the cluster, and no
+// preflight has confirmed that it works with each version that is already there.
 func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	goal, compared := q.r.Goal().Target.Version, map[string]bool{}
 	if q.r.Status != model.PartOpen || q.r.Continue || goal == "" || !health.Serves(q.c, n) {

@@ -33,7 +33,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 	case next.Code == "no-primary" && !n.Primary:
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().Instance.Running && !positions.PrimaryMayReopen(c):
-		// The replica whose position it needs may be down until its own update.
+		// The primary needs the position of a replica that may be down until its own update.
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		health.RoleChangeBeforeUpdates(c) == "failover" && leadsToStop(next): // any replica may be needed
@@ -78,8 +78,8 @@ func leadsToStop(next upgrade.Next) bool {
 		next.Op == model.OpCheckpoint || next.Op == model.OpStop
 }
 
-// givesWay reports whether an update that is blocked by w ends now, to begin again when it can act.
-// Most blockers pass within seconds, so it waits for those, unless that keeps clients away.
+// givesWay reports whether an update that is blocked by w should end now and begin again later.
+// Most blockers pass within seconds, so the update normally waits, unless its service is drained.
 func (u nodeUpdate) givesWay(w *model.Wait) bool {
 	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
 	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
@@ -95,8 +95,8 @@ func (u nodeUpdate) isBetweenSteps() bool {
 	})
 }
 
-// primaryGoesFirst reports whether the primary has yet to get parameters that it must have before
-// its replicas. It is then restarted in place: after a switchover it would be such a replica.
+// primaryGoesFirst reports whether the primary still lacks parameters that it must get before its
+// replicas. It is then restarted in place, because a switchover would make it a replica.
 func primaryGoesFirst(c *facts.Cluster, r facts.Rollout) bool {
 	return r.Part == model.PartDatabase && r.PrimaryFirst() && c.State.Primary.Epoch > 0 &&
 		!maps.Equal(c.PrimaryService().Launched.Parameters, r.Goal().Target.Parameters)

@@ -37,7 +37,7 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 	for _, n := range r.Nodes() {
 		switch {
 		case n.Member.Want != model.WantActive, !n.View.Reachable && !c.AwaitsFirstReport(n):
-			// Its update stages the release when it is back.
+			// Skip it: its own update stages the release once the node is back.
 		case c.Updates()[n.ID()].Part == r.Part:
 		case c.AwaitsFirstReport(n):
 			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s%s", n.Name(), n.Down, n.Remedy())
@@ -49,8 +49,8 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 	return pending
 }
 
-// preparationsOn returns the next stage on n, whose services may need different releases, or else
-// its checks.
+// preparationsOn returns the next step that stages a release on n, whose services may need
+// different releases. Once all are staged, it returns n's pending checks.
 func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []preparation {
 	for _, unit := range r.Units([]upgrade.Node{n}) {
 		svc, _ := n.View.Status.Service(unit.Slot)
@@ -89,7 +89,8 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 			st.Deadline = shortDeadline
 		}
 		last := c.Steps.AttemptsOf(st, r.FirstStep).Last()
-		// With PrimaryFirst, the blockers concern the lack of a canary, which a rollback never has.
+		// Ignore a PrimaryFirst result's blockers in a rollback: they only say that there is no
+		// canary.
 		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
 		// A missing answer is not a pass, unless the server is broken and the update may fix it.
 		restarts, _ := health.CrashLoop(c, n.ID(), svc)
@@ -109,8 +110,9 @@ func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc model
 	goal := r.Goal().Target.For(svc.Tier)
 	changes := !upgrade.Selects(svc, goal)
 	if r.Status == model.PartReverting {
-		// A role's traits say whether its version can be rolled back. Its preflight would refuse
-		// that like any downgrade, and leave the canary on a release that has failed.
+		// With roles, skip the preflight if the version changes: it would refuse any downgrade and
+		// leave the canary on the failed release. The role's traits decide about the rollback
+		// instead.
 		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
 	}
 	return changes && svc.Traits.Can(model.OpPreflight) && positions.UnreadableBy(c, goal.Version, n.ID(), svc.Slot) == "" &&

@@ -39,12 +39,12 @@ func interruptRollout(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// supersedeRollout replaces the rollout with that of the accepted desired state.
+// supersedeRollout replaces the rollout with one for the accepted desired state.
 //
 // An engine without a primary has no complete version until its first rollout ends, and services
-// that start meanwhile get the newest. To keep versions from piling up, one that has run for
-// minHealthy counts as complete before the next takes over. With roles it must have reached all
-// services, or a rollback could return to parameters that have never worked.
+// that start meanwhile get the newest. So that versions do not pile up, a version that has run for
+// minHealthy is marked complete first. With roles it must also have reached all services, or a
+// rollback could return to parameters that have never worked.
 func supersedeRollout(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(model.PartDatabase)
 	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || topology.WhyNotSettled(c) != "")

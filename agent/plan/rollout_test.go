@@ -65,7 +65,7 @@ func stagingBlocked(x *sit, name string, since time.Duration) *sit {
 	return x
 }
 
-func TestRolloutBegins(t *testing.T) {
+func TestStagingAndPreflightsPrecedeNodeUpdates(t *testing.T) {
 	t.Parallel()
 	both := func() *sit { // agents first
 		return calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration, d.Database.Version = 1, "2" })

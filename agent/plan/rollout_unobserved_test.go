@@ -18,7 +18,7 @@ func notResponding(in *instance) {
 
 func withSlot(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
 
-func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
+func TestRollbackRequiresAPreflightOnlyFromAWorkingServer(t *testing.T) {
 	t.Parallel()
 	unanswered := func() *sit {
 		return preflightedUpgrade(3).runs("n2", "2").updated("n2").rollingBack(0).failed(model.OpPreflight, "n2", nil)
@@ -106,7 +106,7 @@ func TestAbortOverridesAnEarlierPause(t *testing.T) {
 	}
 }
 
-func TestWaitsOfARolloutNameTheirRemedy(t *testing.T) {
+func TestRolloutWaitMessagesNameTheRemedy(t *testing.T) {
 	t.Parallel()
 	notStreaming := func(in *instance) { in.Streaming = false }
 	for name, tt := range map[string]struct {

@@ -23,9 +23,8 @@ type nodeUpdate struct {
 	n upgrade.Node
 }
 
-// newUpdate returns the update of passage. A primary that needs the parameters ahead of its
-// replicas first gets only those: installing a release while it is stopped would prolong the write
-// downtime.
+// newUpdate returns the nodeUpdate for passage. If the primary must get the parameters before its
+// replicas, it keeps its version for now: installing a release would prolong the write downtime.
 func newUpdate(c *facts.Cluster, n upgrade.Node, passage model.Passage) nodeUpdate {
 	u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
 	svc := c.PrimaryService()
@@ -37,7 +36,6 @@ func newUpdate(c *facts.Cluster, n upgrade.Node, passage model.Passage) nodeUpda
 	return u
 }
 
-// openUpdates returns the node updates in progress.
 func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 	for _, n := range c.Nodes {
 		if passage, ok := c.Updates()[n.ID()]; ok {
@@ -47,9 +45,9 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 	return open
 }
 
-// advanceUpdates advances the open node updates. While that is not allowed, the update of an agent
-// that is back is still closed, because its host waits only briefly for the confirmation. A halted
-// rollout leaves its databases to repair.
+// advanceUpdates advances the open node updates. Even while updates are on hold, it completes the
+// update of an agent that has restarted, because the host waits only briefly for that confirmation.
+// A halted rollout abandons its database updates, and the repair rule takes over.
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		switch agent := u.Part == model.PartAgents; {
@@ -63,7 +61,6 @@ func advanceUpdates(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// name returns the unit's name in messages.
 func (u nodeUpdate) name() string {
 	if s, placed := u.c.PlacedAt(u.n.ID(), u.Service); placed {
 		return s.Name()
@@ -86,7 +83,8 @@ func (u nodeUpdate) abandon(p *proposal, reason string) {
 	u.cancelVerify(p, "the node's update was abandoned")
 }
 
-// cancelVerify frees the service from a verify, which would wait for health until its deadline.
+// cancelVerify cancels the node's open verify step, which would otherwise block other steps on the
+// service until the service is healthy or the deadline passes.
 func (u nodeUpdate) cancelVerify(p *proposal, reason string) {
 	p.cancel(u.c, reason, func(st *model.Step) bool {
 		return st.Node == u.n.ID() && st.Rule == model.RuleUpgrade && st.Op == model.OpVerify
@@ -157,7 +155,6 @@ func (u nodeUpdate) giveUpOnNode(p *proposal) {
 	u.abandon(p, fmt.Sprintf("the node was unreachable for %s", away))
 }
 
-// next returns the next operation of the update.
 func (u nodeUpdate) next() upgrade.Next {
 	c, n := u.c, u.n
 	input := serviceFacts(c, n, u.Goal, u.FirstStep)
@@ -218,8 +215,8 @@ func (u nodeUpdate) stepFor(next upgrade.Next) model.Step {
 	return withRelease(u.c, st, u.Goal, svc.Tier)
 }
 
-// attempt tries st, or fails the part if st has been tried too often. An attempt that succeeded and
-// is needed again counts as well.
+// attempt proposes st, or fails the part if st has been tried too often. Successful attempts count
+// too, if the operation is needed again.
 func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 	c, n := u.c, u.n
 	attempts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.FirstStep)

@@ -24,7 +24,6 @@ const (
 	demotionRestart = time.Minute
 )
 
-// standbyNode is a node of a standby cluster and its database.
 type standbyNode struct {
 	upgrade.Node
 	svc model.ServiceStatus
@@ -42,8 +41,8 @@ func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
 	return nodes
 }
 
-// needsNewCopy reports whether a standby's data cannot follow the source. Only a server that was
-// promoted by hand is fenced in the standby's own epoch.
+// needsNewCopy reports whether a standby node must be cloned again to follow the source. A node
+// that is fenced in the standby cluster's own epoch was promoted by hand, so it must be.
 func needsNewCopy(c *facts.Cluster, n upgrade.Node, in model.Instance) bool {
 	return c.State.IsSuperseded(n.ID()) || in.Epoch == c.State.Standby.Epoch && (in.Diverged || in.Fenced)
 }

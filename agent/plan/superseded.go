@@ -67,8 +67,8 @@ func recloneSuperseded(c *facts.Cluster, d model.Decision) model.Decision {
 				Reason: c.Name(st.Node) + " will be re-cloned once the primary accepts writes"})
 			continue
 		case st.Op == model.OpStart && !c.Steps.ForcedCloneJustFailed(st.Node, st.Service):
-			// Once started, it might resynchronize by itself before its data are preserved. Only
-			// engines that cannot clone a stopped database get the start.
+			// Clone instead: a started server might resynchronize before its old data are
+			// preserved. The start goes ahead only if the engine cannot clone a stopped database.
 			st.Op, st.Args.Force = model.OpClone, true
 			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
 		}

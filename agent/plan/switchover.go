@@ -61,7 +61,6 @@ func (sw switchover) phase() (advance func(*proposal), affectsWrites bool) {
 	return sw.commit, false
 }
 
-// runSwitchover advances the switchover in progress.
 func runSwitchover(c *facts.Cluster, p *proposal) {
 	sw := newSwitchover(c)
 	advance, affectsWrites := sw.phase()
@@ -124,8 +123,8 @@ func (sw switchover) maxDowntime() model.Duration {
 	return policy.WriteBudget
 }
 
-// fencedFor returns the time since the fence succeeded, or 0. The fence's outcome is committed
-// together with the candidate's answer, and until then only the old primary's status has it.
+// fencedFor returns the time since the fence succeeded, or 0. The fence's outcome is committed only
+// with the candidate's verify, so until then it is read from the old primary's status.
 func (sw switchover) fencedFor() time.Duration {
 	if sw.fence.Outcome.Done() {
 		return sw.c.Elapsed(sw.fence.Outcome.Ended)
@@ -138,10 +137,10 @@ func (sw switchover) fencedFor() time.Duration {
 	return 0
 }
 
-// awaitFence waits for the fence, and plans the candidate's verify ahead of time so that it starts
-// as soon as the old primary's final position is known. Agents older than FormatKeys do not support
-// that, and get the verify in the next phase. So does the successor of a primary that restarted,
-// whose final position may be on a history that the candidate has left.
+// awaitFence waits for the fence, and plans the candidate's verify ahead so that it starts as soon
+// as the old primary's final position is known. The verify is left to the next phase if agents are
+// older than FormatKeys, or if the old primary has restarted: its final position may then be on a
+// history that the candidate has left.
 func (sw switchover) awaitFence(p *proposal) {
 	if !sw.fence.Open() {
 		abortSwitchover(p, "the primary "+sw.from.Name()+" could not be fenced: "+sw.fence.Outcome.Reason)
@@ -181,7 +180,8 @@ func (sw switchover) verify(p *proposal) {
 		if order > 0 && c.State.Order(c.Steps.EffectiveHistory(in.History, in.Position)) > order {
 			target = in.Place() // the old primary restarted on a history that the cluster has left
 		}
-		// Without a position, the candidate would wait to replicate from an empty primary.
+		// The old primary restarted empty, so verify the candidate's own position. Given none, the
+		// candidate would wait to replicate from the empty primary.
 		if target == (model.Place{}) && c.State.Format >= model.FormatControls &&
 			successor.OldPrimaryMayHaveRegressed(c, sw.Switchover) {
 			target = in.Place()

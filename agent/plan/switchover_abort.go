@@ -67,8 +67,8 @@ func (sw switchover) awaitOldPrimary(p *proposal) {
 	}
 }
 
-// oldPrimaryFailed reports whether the old primary is down or hung although, since the fence, it
-// has been restarted or an unfence has failed, or whether it cannot be made writable.
+// oldPrimaryFailed reports whether the old primary cannot be made writable, or is still down or
+// hung after a restart or a failed unfence that followed the fence.
 func (sw switchover) oldPrimaryFailed() bool {
 	c := sw.c
 	if !sw.from.View.Reachable || c.Steps.IsBecomingWritable(sw.From) {

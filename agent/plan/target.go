@@ -23,7 +23,7 @@ import (
 func targetOf(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) model.Goal {
 	r := c.Rollout(model.PartDatabase)
 	complete, anyComplete := c.State.Complete[model.PartDatabase]
-	// A bootstrap from backups may be failing because of what the empty servers run.
+	// An empty server may take a new target, since its current one may be why the bootstrap fails.
 	awaitsBackup := c.SinglePrimary && !c.State.Initialised && !svc.Instance.Initialised &&
 		c.State.Restore.In(model.RestorePreparing) && !c.Steps.IsRunning(model.OpRestoreCopy)
 	switch {
@@ -43,9 +43,9 @@ func targetOf(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) model.G
 	return c.State.Desired(model.PartDatabase)
 }
 
-// movesWithTier reports whether a stopped service of an engine with tiers gets a rollout's goal
-// without a node update. A tier that is wholly down can come up only together, so the members that
-// have failed with what they ran join the one that is being updated, as all do in a rollback.
+// movesWithTier reports whether a stopped service gets the rollout's goal without a node update. If
+// a whole tier is down, its members can come up only together, so those that keep failing follow
+// the member that is being updated. In a rollback, every stopped service gets the goal.
 func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	r := c.Rollout(model.PartDatabase)
 	if len(c.Tiers) < 2 || svc.Up() || !c.State.Rollout.Open() {
@@ -82,8 +82,8 @@ func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatu
 	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(model.Target{}))
 }
 
-// sourceGoal returns the goal with the primary's version. Without a primary it returns complete or,
-// if nothing runs that any more, a version that still runs.
+// sourceGoal returns the goal that has the primary's version. Without a primary it returns complete
+// or, if no service runs that version any more, the goal of a version that still runs.
 func sourceGoal(c *facts.Cluster, complete model.Goal, tier string) model.Goal {
 	version := c.PrimaryService().Selected.Version
 	for _, svc := range facts.Services(c.Serving) {
@@ -163,7 +163,7 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 	}
 	last := c.Steps.LastClosed(n.ID(), next.Service, model.OpClone, c.Steps.StartID(n.ID(), next.Service))
 	if last != nil && last.Attempt >= facts.MaxAttempts && c.Steps.CloneFailedSinceStart(n.ID(), next.Service) {
-		// An engine that can work on stopped data says here that the start is futile.
+		// Before starting it, run a preflight: some engines can tell that the start would fail.
 		svc, _ := n.View.Status.Service(next.Service)
 		check := c.Steps.LastClosed(n.ID(), next.Service, model.OpPreflight, last.ID)
 		if check == nil && svc.Traits.Can(model.OpPreflight) {

@@ -126,7 +126,7 @@ func TestAdoptedDatabaseKeepsTheIDsOfItsClients(t *testing.T) {
 	}
 }
 
-func TestAdoptionOfACriticalHostNeedsConsent(t *testing.T) {
+func TestAdoptingADatabaseThatDependsOnOneHostNeedsAllowColocation(t *testing.T) {
 	t.Parallel()
 	x := hostsWithRoles(1, 2, 0, "a mgm data", "b data")
 	x.s.Initialised = true

@@ -68,9 +68,9 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 	p.attempt(c, st, 0)
 }
 
-// restoreParameters begins a rollback at the first tier, whatever else is being updated. That tier
-// distributes the configuration, without which the service that failed cannot start again. So does
-// a rollout that has passed its preflights, if it may repair a group or is ahead of that tier.
+// restoreParameters gives the first tier the rollout's parameters out of turn, because a failed
+// service cannot start until that tier distributes them. It does so in a rollback, and in a rollout
+// that has passed its preflights if mayRepairGroup or isAheadOfLeaving is true.
 func restoreParameters(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(model.PartDatabase)
 	outOfTurn := c.State.Rollout.Open() && r.Status == model.PartOpen && !c.State.Stale() &&
@@ -102,8 +102,8 @@ func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 }
 
 // isAheadOfLeaving reports whether a service was updated, while it was down, to parameters that a
-// leaving service of the first tier does not distribute. No restart can then bring it up to date,
-// and the leaving service's replacement waits for that.
+// leaving first-tier service does not distribute. No restart can then bring the updated service up
+// to date, and the replacement of the leaving service would wait for that forever.
 func isAheadOfLeaving(c *facts.Cluster, r facts.Rollout) bool {
 	source, found := leavingBehind(c, r)
 	return found && c.AnyPlaced(func(s facts.Placed) bool { return s.Runs() && s.Observed && distributesOthers(source, s) })
@@ -171,7 +171,8 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	}
 	target := s.Status.Selected
 	if c.State.Topology.Adopted && target.Equal(model.Target{}) {
-		// The engine records the first parameters as those with which the process was started.
+		// Pass the adopted parameters: the engine records the first ones it gets as the running
+		// ones.
 		target = adoptedGoal(c).Target
 	}
 	st := onService(c, model.OpConfigure, s.Node, s.Slot, target)
@@ -205,7 +206,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 		return nil
 	}
 	r := c.Rollout(model.PartDatabase)
-	// Either part of the rollout may wait for a node that cannot leave before this restart.
+	// The rollout may be waiting for a node that cannot leave until s restarts, so check that
+	// first.
 	_, awaitsLeave := leavingBehind(c, r)
 	awaitsLeave = awaitsLeave || !c.Rollout(model.PartAgents).Status.Done()
 	if c.State.Rollout.Open() && r.Status == model.PartOpen && !awaitsLeave {
@@ -248,9 +250,9 @@ func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 	return id
 }
 
-// whyNotConfigured returns why a service without data must not start yet, or nil. It gets its
-// configuration from the first tier, which must know of it. So must the services for clients before
-// it joins a group, or the database would disconnect them.
+// whyNotConfigured returns why a service without data must not start yet, or nil. The first tier,
+// which supplies its configuration, must already know the service. For a group member, the services
+// for clients must know it too, or the database would disconnect them.
 func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	s, placed := c.PlacedAt(n.ID(), svc.Slot)
 	if !placed || svc.Instance.Initialised {

@@ -21,7 +21,7 @@ func shrinkUnused(c *facts.Cluster, p *proposal, nodes census) {
 	unused := slices.DeleteFunc(nodes.live, func(n upgrade.Node) bool { return topology.IsInTopology(c, n) })
 	switch down := firstNode(topology.Hosts(c), func(n upgrade.Node) bool { return topology.IsInTopology(c, n) && !n.View.Reachable }); {
 	case c.State.Topology == nil || len(nodes.roles) > 0 || len(nextTopology(c).moves) > 0:
-		// Any host may turn out to be needed.
+		// The topology is not final, so any host may turn out to be needed.
 	case len(unused) == 0:
 		p.wait("shrink", "", "the cluster has more nodes than desired, but none can be removed, because "+
 			"each runs a database service; lower a count under database.roles, or move a node's services "+
@@ -72,8 +72,8 @@ func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 }
 
 // firstToStop chooses the service of a leaving node to stop next. An unhealthy service for clients
-// is first: it would block every other stop, and no rollout repairs it. Those that cannot be
-// replaced before their node has left are last, because nothing may be stopped while they are down.
+// is first: it would block every other stop, and no rollout repairs it. Services that cannot be
+// replaced until the node has left are last, because nothing may be stopped while they are down.
 func firstToStop(c *facts.Cluster, active []model.ServiceStatus) model.ServiceStatus {
 	rank := func(svc model.ServiceStatus) int {
 		switch role, _ := model.FindRole(c.Roles, svc.Tier); {

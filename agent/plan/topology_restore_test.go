@@ -71,7 +71,7 @@ func TestBootstrapOfADatabaseWithRoles(t *testing.T) {
 	run(model.OpBackupPrepare, false)
 }
 
-func TestRestoreLoadWaitsForItsNode(t *testing.T) {
+func TestRestoreWaitsForTheUnreachableNodeThatWasLoadingIt(t *testing.T) {
 	t.Parallel()
 	x := blank(t)
 	copying := x.advance(t, t0)

@@ -13,7 +13,7 @@ import (
 )
 
 // dueByRole returns the services to update next in a rollout with roles: role by role, and within a
-// role first those that are down. One of these may be waiting for the update of another.
+// role first all that are down, together, because one may need another's update to start.
 func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []upgrade.Node {
 	placed := func(n upgrade.Node) facts.Placed {
 		s, _ := c.PlacedAt(n.ID(), n.Slot)
@@ -121,7 +121,8 @@ func (u nodeUpdate) whyGroupIsStranded() string {
 		upgrade.Detail(peer.Status.Instance.Reason)
 }
 
-// withRelease completes a stage, preflight or switch of a service with the release of its role.
+// withRelease returns st with role's release in its arguments, if st is a stage, switch or
+// preflight.
 func withRelease(c *facts.Cluster, st model.Step, goal model.Goal, role string) model.Step {
 	release := goal.For(role).Release
 	switch {

@@ -201,7 +201,7 @@ func TestManagementNodeRestartsOnlyForAReplacementThatCanStart(t *testing.T) {
 	}
 }
 
-func TestCreationIsRecordedDuringAFreezeOrPause(t *testing.T) {
+func TestDatabaseCreationIsRecordedDuringAFreezeOrPause(t *testing.T) {
 	t.Parallel()
 	for name, hold := range map[string]func(*model.State){
 		"freeze": func(s *model.State) { s.Frozen = &model.Hold{} },

@@ -118,7 +118,7 @@ func actions(t *testing.T, x *sit) string {
 	return strings.Join(all, "; ")
 }
 
-func TestPlacement(t *testing.T) {
+func TestInitialPlacementOfServicesOnHosts(t *testing.T) {
 	t.Parallel()
 	const any3 = " mgm data sql"
 	for name, tt := range map[string]struct {
@@ -395,7 +395,7 @@ func TestTopologyDecisions(t *testing.T) {
 	}
 }
 
-// The state machine must protect the data even from a faulty leader.
+// Apply must refuse topology changes and steps that endanger the data, even from a faulty leader.
 func TestTopologyRefusals(t *testing.T) {
 	t.Parallel()
 	move := func(change func([]model.Placement)) func(*sit) state.Command {

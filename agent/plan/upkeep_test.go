@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestUpkeep(t *testing.T) {
+func TestWhenEngineUpkeepTasksArePlanned(t *testing.T) {
 	t.Parallel()
 	drop := model.Upkeep{ID: "drop", Service: "db"}
 	stop := model.Upkeep{ID: "stop", Service: "db", Stops: true}

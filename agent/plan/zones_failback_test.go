@@ -40,7 +40,7 @@ func TestSyncAcrossZones(t *testing.T) {
 	})
 }
 
-func TestFailback(t *testing.T) {
+func TestFailbackToThePreferredNode(t *testing.T) {
 	t.Parallel()
 	prefers := func(name string) *sit {
 		return watched(3).document(func(d *model.Document) {

@@ -28,7 +28,7 @@ func TestDamageIsTracedToTheNodeThatTookTheBackup(t *testing.T) {
 	}
 }
 
-func TestReclaimLastsUntilTheRepositoryIsPrepared(t *testing.T) {
+func TestReclaimRequestIsKeptUntilARepositoryCheckSucceeds(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	s = apply(t, s, withBackups(s, "/a"))
@@ -50,7 +50,7 @@ func TestReclaimLastsUntilTheRepositoryIsPrepared(t *testing.T) {
 	}
 }
 
-func TestPromotionOfTheStandbyDemotesTheCluster(t *testing.T) {
+func TestClusterIsDemotedWhenItsStandbyTakesOverTheRepository(t *testing.T) {
 	t.Parallel()
 	// The block is left over from the promotion that made this cluster the active one.
 	stale := model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}}

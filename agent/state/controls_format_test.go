@@ -11,7 +11,7 @@ import (
 	"ferryman/model"
 )
 
-func TestControlRequests(t *testing.T) {
+func TestNodeSettingsReinitAndScheduledSwitchoverAreValidated(t *testing.T) {
 	t.Parallel()
 	of := func(kind model.RequestKind, name string) command {
 		return ask(kind, func(r *request) { r.Node = name })
@@ -58,7 +58,7 @@ func TestControlRequests(t *testing.T) {
 	})
 }
 
-func TestZeroBakeAppliesDespiteAnEqualDigest(t *testing.T) {
+func TestZeroBakeTimeIsAcceptedAlthoughTheDigestIsUnchanged(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	next := *s.Accepted
@@ -68,7 +68,7 @@ func TestZeroBakeAppliesDespiteAnEqualDigest(t *testing.T) {
 	}
 }
 
-func TestCrashLoopKeepsItsCause(t *testing.T) {
+func TestFirstEventOfACrashLoopIsRetained(t *testing.T) {
 	t.Parallel()
 	const rounds = 150
 	for _, format := range []uint32{model.FormatKeys, model.FormatControls} {

@@ -50,7 +50,7 @@ func TestOutageEventsAreMergedOnlyWhenTheyRecur(t *testing.T) {
 	}
 }
 
-func TestOutageWhoseBeginningWasNotSeen(t *testing.T) {
+func TestOutageWithUnknownStartReportsAMinimumDuration(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	s.Format = model.FormatControls

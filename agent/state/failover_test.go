@@ -327,7 +327,7 @@ func TestFailoverCommit(t *testing.T) {
 	})
 }
 
-func TestLease(t *testing.T) {
+func TestLeaseChangesAreValidated(t *testing.T) {
 	t.Parallel()
 	manual, on := promoted(t), enforced(t)
 	offered := apply(t, manual, moves(leased(5*second, 5*second, false)))
@@ -362,7 +362,7 @@ func TestLease(t *testing.T) {
 	})
 }
 
-func TestHistory(t *testing.T) {
+func TestPrimaryHistoryChangesAreValidated(t *testing.T) {
 	t.Parallel()
 	goesOn := func(node model.NodeID, epoch uint64, history string) command {
 		return moves(change{Kind: model.MoveHistory, Node: node, Epoch: epoch, History: history})
@@ -384,7 +384,7 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-func TestSyncReplicas(t *testing.T) {
+func TestSyncReplicaCountChangesAreValidated(t *testing.T) {
 	t.Parallel()
 	one := synchronous(t, 1)
 	configuring := apply(t, one, steps(step(model.OpConfigure, "n1")))
@@ -411,7 +411,7 @@ func TestSyncReplicas(t *testing.T) {
 
 // While a step with an explicit count runs, the lower of the old and new counts applies. With
 // required durability the next primary inherits the count.
-func TestDurability(t *testing.T) {
+func TestSyncReplicaCountDuringStepsAndAfterFailover(t *testing.T) {
 	t.Parallel()
 	s := synchronous(t, 2)
 	a := *s.Accepted

@@ -12,7 +12,7 @@ func want(name string, w model.Want, lost bool) change {
 	return change{Kind: model.MoveWant, Node: model.NodeID("id-" + name), Want: w, Lost: lost, Reason: "a reason"}
 }
 
-func TestMembers(t *testing.T) {
+func TestMembershipChangesAreValidated(t *testing.T) {
 	t.Parallel()
 	joins := func(m model.Member, change func(*model.Member)) command {
 		change(&m)

@@ -16,7 +16,6 @@ import (
 	"ferryman/upgrade"
 )
 
-// applyMove applies one transition.
 func applyMove(tx *txn.Tx, t model.Transition) error {
 	action := operation.Moves[t.Kind]
 	if t.Kind == model.MoveBeginPassage && upgrade.Paused(tx.State, tx.State.Rollout.Part(t.Part)).Open() {
@@ -117,7 +116,6 @@ func endHolds(tx *txn.Tx) error {
 	return nil
 }
 
-// majorMove applies MoveMajor.
 func majorMove(tx *txn.Tx, t model.Transition) error {
 	m := tx.State.Major
 	leads := func(to model.MajorPhase, from ...model.MajorPhase) bool { return t.Phase == to && m.In(from...) }

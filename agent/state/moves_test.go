@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestSwitchover(t *testing.T) {
+func TestSwitchoverTransitionsAreValidated(t *testing.T) {
 	t.Parallel()
 	var (
 		run       = running(t)
@@ -87,7 +87,7 @@ func TestSwitchover(t *testing.T) {
 	})
 }
 
-func TestRollout(t *testing.T) {
+func TestRolloutTransitionsAreValidated(t *testing.T) {
 	t.Parallel()
 	var (
 		db, agents = model.PartDatabase, model.PartAgents

@@ -177,7 +177,7 @@ func (v variant) apply(c command) (variant, []model.Event, error) {
 	return variant{s, v.at}, events, err
 }
 
-// variants returns s at once, after an hour, and then under each of the three holds.
+// variants returns s as it is now, an hour later, and under each of the three kinds of hold.
 func variants(t *testing.T, s model.State) []variant {
 	late := variant{s, t0.Add(time.Hour)}
 	all := []variant{{s, t0.Add(time.Duration(s.LastEvent) * time.Second)}, late}

@@ -17,7 +17,7 @@ func must(t *testing.T, s model.State, c command) model.State {
 	return s
 }
 
-func TestRequests(t *testing.T) {
+func TestOperatorRequestsAreAcceptedOrRefused(t *testing.T) {
 	t.Parallel()
 	db := model.PartDatabase
 	on := func(kind model.RequestKind, node string) command {

@@ -157,7 +157,7 @@ func TestBackupStepsDoNotCrowdOutOtherSteps(t *testing.T) {
 }
 
 // An older agent would ignore these targets, and restore the latest point.
-func TestExtendedTargetsNeedTheNewestFormat(t *testing.T) {
+func TestNewerRestoreTargetsNeedFormatOperations(t *testing.T) {
 	t.Parallel()
 	for _, bootstrap := range []model.BackupBootstrap{
 		{RestorePoint: "a"}, {BeforeXID: 900}, {AfterXID: 900}, {FromBackup: "b1"},

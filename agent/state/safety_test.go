@@ -6,7 +6,7 @@ import (
 	"ferryman/model"
 )
 
-func TestNamingAFailoverNodeKeepsPrimaryIsDead(t *testing.T) {
+func TestSecondFailoverRequestKeepsThePrimaryIsDeadFlag(t *testing.T) {
 	t.Parallel()
 	s := apply(t, running(t),
 		ask(model.RequestFailover, func(r *request) { r.Dead = true }),

@@ -96,7 +96,7 @@ func TestDemotionAndPromotionAdvanceTheEpoch(t *testing.T) {
 	apply(t, s, accept(document(4, "1"))) // the block may go now
 }
 
-func TestForcedPromotionNeverFiresUnattended(t *testing.T) {
+func TestForcedPromotionIsCancelledOrExpiresInsteadOfWaiting(t *testing.T) {
 	t.Parallel()
 	forced := func(generation, attempt uint64) command {
 		return standbyDocument(generation, model.StandbyPolicy{

@@ -15,7 +15,7 @@ func upkeep(s model.State, name string, stops bool) model.Step {
 	return st
 }
 
-func TestUpkeepSteps(t *testing.T) {
+func TestUpkeepStepsAreAcceptedOrRefused(t *testing.T) {
 	t.Parallel()
 	s := enforced(t)
 	s.Format = model.FormatControls

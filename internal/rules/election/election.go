@@ -25,9 +25,10 @@ type Policy struct {
 	// Required is the number of synchronous replicas that must be among the nodes for one of them
 	// to have every acknowledged write. It is zero with asynchronous replication.
 	Required int
-	// Unconfirmed means that commits were only meant to be synchronous, so MaxLag applies as well.
+	// Unconfirmed means that commits are not known to have been synchronous, so MaxLag applies too.
 	Unconfirmed bool
-	// MaxLag is how far the winner may then be behind Head, and behind excluded nodes.
+	// MaxLag is how far the winner may be behind Head, the primary's last known offset, and behind
+	// excluded nodes. It applies if Required is zero or Unconfirmed is set.
 	MaxLag model.Bytes
 	Head   uint64
 	// Named is the only candidate, if it is set.
@@ -50,16 +51,16 @@ const (
 // Verdict is the result of an election.
 type Verdict struct {
 	Outcome Outcome
-	// Node is the best candidate, and Ahead a node with more data that stands in its way.
+	// Node is the best candidate. Ahead is a node with more data that prevents Node's promotion.
 	Node, Ahead model.NodeID
-	// Lag is set if only Policy.MaxLag stands in its way.
+	// Lag is how far Node is behind. It is set only if Policy.MaxLag alone prevents the promotion.
 	Lag uint64
 	// Reason says why Node is not promoted. It is empty if there is no candidate at all.
 	Reason string
 }
 
-// Decide returns the preferred one of the candidates that are eligible and are known to have
-// enough data. If there is none, it returns what the first of the most advanced ones lacks.
+// Decide promotes the best of the eligible candidates that are known to have enough data. If there
+// is none, the verdict says why the first of the most advanced candidates cannot be promoted.
 func Decide(e Evidence, p Policy) Verdict {
 	var best *Node
 	var catchUp, refused, behind Verdict
@@ -115,7 +116,7 @@ func (e Evidence) judge(c Node, p Policy) Verdict {
 	}
 	// A primary has all its own writes, as it would after crash recovery without Ferryman.
 	proven := answers >= p.Required || c.Primary && !regressed
-	// Consent gives up no writes that can still be fetched, unless it names the node.
+	// Even with consent, first fetch any writes that are still available, unless a node was named.
 	catchUpHelps := p.Consent && p.Named == "" || !p.Consent && answers+passedOver >= p.Required
 	switch {
 	case !proven && catchUpHelps && source.ID != "" && c.Replicates && !c.Excluded:

@@ -87,8 +87,8 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// TestDrawbacksInOrder checks that each drawback outweighs all later ones together.
-func TestDrawbacksInOrder(t *testing.T) {
+// Each of a candidate's drawbacks outweighs all later ones together.
+func TestCandidateRankingCriteriaApplyInOrder(t *testing.T) {
 	drawbacks := []func(*Node){
 		func(n *Node) { n.Order = 0 },
 		func(n *Node) { n.Inactive = true },
@@ -111,7 +111,7 @@ func TestDrawbacksInOrder(t *testing.T) {
 	}
 }
 
-func TestAhead(t *testing.T) {
+func TestPositionAheadComparesHistoriesAndOffsets(t *testing.T) {
 	older := Position{HasData: true, History: "older", Offset: 50, Order: 1}
 	unrecorded := Position{HasData: true, History: "unrecorded", Offset: 15}
 	renumbered := at(20)

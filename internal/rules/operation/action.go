@@ -15,7 +15,8 @@ type Action struct {
 	Despite Set
 	// Stalled are the phases that it preempts once they have lasted for switchoverTimeout.
 	Stalled Set
-	// For is the rule on whose behalf it runs, if it may help an operation to finish in a freeze.
+	// For is the rule that the action serves. A freeze admits it if that rule finishes a role
+	// change.
 	For model.Rule
 }
 
@@ -40,7 +41,7 @@ var (
 
 // Requests has the action of each request that an operation can exclude.
 var Requests = map[model.RequestKind]Action{
-	// A stalled role change is a reason to pause, but a recent one is about to restore writes.
+	// A pause may interrupt a stalled role change, but not a recent one, which will restore writes.
 	model.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore | MajorResuming},
 	model.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
 	model.RequestAdopt:        {Needs: Data},

@@ -40,7 +40,7 @@ type Budget struct {
 	// going are the services that are going down, whatever they last reported.
 	going  []service
 	starts []model.Step // open or admitted
-	// stopping and regrouping report a step that takes a service down, and one that adds a group.
+	// Whether an open or admitted step stops a service, or adds a group or redistributes data.
 	stopping, regrouping bool
 }
 
@@ -136,8 +136,8 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))
 }
 
-// beside returns the nodes against which a stop of n is judged, as they will be once the committed
-// and admitted steps have taken effect, and which of them Ferryman has taken down.
+// beside returns the nodes to consider when judging a stop of n, as they will be once the committed
+// and admitted steps have taken effect. taken marks those that Ferryman has taken down.
 func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, taken map[model.NodeID]bool) {
 	c := b.c
 	nodes, taken = slices.Clone(c.Rollout(model.PartDatabase).Nodes()), map[model.NodeID]bool{}
@@ -170,8 +170,8 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 	return nodes, taken
 }
 
-// checkCommits returns whether enough synchronous replicas remain without n. A cluster that has
-// none to spare even when it is healthy could never be upgraded, so there an update is admitted.
+// checkCommits returns whether enough synchronous replicas remain without n. It admits an update if
+// no other node is down, or a cluster without a spare replica could never be upgraded.
 func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purpose) upgrade.Gate {
 	c := b.c
 	anyDown := slices.ContainsFunc(nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && o.Down != "" })
@@ -208,9 +208,9 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	return upgrade.Gate{}
 }
 
-// ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
-// which the rollout will update after the unit n. That update may be their repair, but a start gets
-// its chance first, including the starts that this pass has admitted.
+// ExcuseLaterTiers returns nodes, marking a failing node as healthy if only its services in tiers
+// that the rollout updates after n are failing. Their update may repair them. A node is not excused
+// while a start may still bring it back, including a start that this pass has admitted.
 func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, admitted ...model.Step) []upgrade.Node {
 	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
 	later := func(s model.ServiceStatus) bool {

@@ -9,8 +9,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// admitPlaced is Admit for an engine with roles, where every set of services has a limit of one,
-// except in a wave. A service that cannot be observed is neither healthy nor down.
+// admitPlaced is Admit for an engine with roles. Only one service of each set may be down at a
+// time, except in a wave (topology.InWave). An unobservable service is neither healthy nor down.
 func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	p, placed := c.PlacedAt(node, slot)

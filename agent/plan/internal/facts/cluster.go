@@ -40,7 +40,7 @@ type Cluster struct {
 	// them, by role and ID.
 	Roles  []model.RoleTraits
 	Placed []Placed
-	// Unplaced are the other services on hosts that are ready, and Spares those that can be placed.
+	// Unplaced are the services on ready hosts that have no placement. Spares are the usable ones.
 	Unplaced []Placed
 	Spares   []model.Placement
 }

@@ -11,7 +11,7 @@ import (
 // An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
 // those that should be running, so that repair and rollouts need not know about the others.
 
-// Placed is a placement with what is known of its service.
+// Placed is a service in the topology, together with its observed status.
 type Placed struct {
 	model.Placement
 	Traits model.RoleTraits
@@ -20,8 +20,8 @@ type Placed struct {
 	// Status is the last report, and Observed says whether it is current.
 	Status   model.ServiceStatus
 	Observed bool
-	// Pinned reports that it is the last service of the first tier. It cannot move to another
-	// address, because the others could learn of that only from this tier.
+	// Pinned marks the only remaining service of the first tier. It cannot move to another address,
+	// because the other services learn addresses only from that tier.
 	Pinned bool
 }
 
@@ -67,7 +67,7 @@ func (p Placed) Problem() string {
 	return p.Name() + " is not healthy" + upgrade.Detail(in.Reason)
 }
 
-// Needs returns what the service needs in order to run the topology, or "" if that is unknown.
+// Needs returns the action that makes the service use topology t, or "" if that is unknown.
 func (p Placed) Needs(t *model.Topology) model.ConfigAction {
 	m := p.Status.Instance.Membership
 	if !p.IsRunning() || m == nil || m.Generation != t.Generation {

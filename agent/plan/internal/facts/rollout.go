@@ -62,9 +62,8 @@ func (r Rollout) Remaining() (remaining []upgrade.Node) {
 	return remaining
 }
 
-// Updated returns the staying units whose updates have finished. A service counts as healthy since
-// its start even if another one on its host is failing, which a later update may be meant to
-// repair.
+// Updated returns the units whose updates have finished, except on leaving nodes. A service counts
+// as healthy since its start even if another on its host is failing: a later update may fix that.
 func (r Rollout) Updated() (units []upgrade.Node) {
 	for _, done := range r.Carried {
 		n, member := r.c.Node(done.Node)
@@ -112,8 +111,8 @@ func (r Rollout) StalledSince(t time.Time) bool {
 }
 
 // CannotRollBack reports whether a primary on the new version has accepted writes that the old
-// version cannot read. That remains true while the primary is down or unreachable. Nor can a role
-// return to a host's program that a package has replaced.
+// version cannot read, even if that primary is down or unreachable now. It is also true once a
+// package has replaced the host's own program for a role.
 func (r Rollout) CannotRollBack() bool {
 	s := &r.c.State
 	if r.Part != model.PartDatabase || r.Status != model.PartOpen {

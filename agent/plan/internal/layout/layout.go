@@ -109,8 +109,8 @@ func (d *Draft) Grow(role model.RoleTraits, count int, stage model.PlacementStag
 	return missing
 }
 
-// Place gives the ID, group and stage of p to the most suitable spare, in place of the service that
-// has the ID now. It reports whether there was a spare.
+// Place assigns p's ID, group and stage to the most suitable spare, which replaces any service that
+// has that ID. It reports whether there was a spare.
 func (d *Draft) Place(p model.Placement) bool {
 	role, _ := model.FindRole(d.Roles, p.Role)
 	rest := *d
@@ -159,7 +159,7 @@ func (d *Draft) cost(role model.RoleTraits, s model.Placement) []int {
 	case role.Grouped:
 		with := *d
 		with.Set(s)
-		// Drawing on the largest supply first leaves the most choice for the next group.
+		// Prefer the zone and host with the most spares, to leave choices for the next group.
 		return []int{
 			Number(s.Node == d.reserved), Number(with.CriticalHost() != ""), inZone.group, onHost.role,
 			onHost.arbitrators, -inZone.spares, -onHost.spares, onHost.all,

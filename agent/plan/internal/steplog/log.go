@@ -55,7 +55,6 @@ func (l Log) Attempts(node model.NodeID, service string, op model.Op, since uint
 	})
 }
 
-// all returns the steps that match.
 func (l Log) all(match func(*model.Step) bool) (found Attempts) {
 	for i := range l.state.Ledger { // by index: steps are large, and an idle leader spends its time here
 		if st := &l.state.Ledger[i]; match(st) {

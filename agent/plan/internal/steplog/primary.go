@@ -57,7 +57,7 @@ func (l Log) ProvenPosition(node model.NodeID, in model.Instance) uint64 {
 		if l.compareWithStart(st) < 0 {
 			break
 		}
-		// A preflight that reported NoReturn is kept after later starts have been trimmed.
+		// Skip a NoReturn preflight: it outlives trimming, so it may predate a trimmed restart.
 		if st.Outcome.Result.History == in.History && !st.Outcome.Result.NoReturn {
 			position = max(position, st.Outcome.Result.Position)
 		}
@@ -68,13 +68,13 @@ func (l Log) ProvenPosition(node model.NodeID, in model.Instance) uint64 {
 	return position
 }
 
-// PromotionThatDiscarded returns the promotion that branched off before held, so that the writes
-// up to held are not in the primary's history. It returns nil if there is none. current is the
-// history that the node which held them is on now.
+// PromotionThatDiscarded returns the promotion that branched off before held, a position that some
+// node had reached, and so discarded that node's last writes. It returns nil if there is none.
+// current is the history that the node is on now.
 func (l Log) PromotionThatDiscarded(held model.Place, current string) *model.Step {
 	s := l.state
 	order := s.Order(held.History)
-	// A node on an unrecorded history shows that a promotion has run before its outcome arrives.
+	// If the node is on a new, unrecorded history, a promotion that is still open has taken effect.
 	movedOn := current != "" && current != held.History && s.Order(current) == 0
 	for i := len(s.Ledger) - 1; i >= 0; i-- {
 		st := &s.Ledger[i]
@@ -96,9 +96,8 @@ func (l Log) PromotionThatDiscarded(held model.Place, current string) *model.Ste
 	return nil
 }
 
-// EndedForMajor reports whether node's clients last wrote before a major upgrade stopped it, and a
-// promotion has kept all of that. What the node has beyond, up to held, was written by the
-// conversion.
+// EndedForMajor reports whether node was stopped by a major upgrade, and promotion kept all writes
+// up to that stop. The node's further WAL, up to held, then comes from the conversion, not clients.
 func (l Log) EndedForMajor(node model.NodeID, held model.Place, promotion *model.Step) bool {
 	last := l.newest(func(st *model.Step) bool {
 		return st.Node == node && st.ID < promotion.ID &&
@@ -111,8 +110,8 @@ func (l Log) EndedForMajor(node model.NodeID, held model.Place, promotion *model
 	return end.History == held.History && end.History == promotion.Args.History && end.Position <= promotion.Args.Position
 }
 
-// followsLostOutcome reports whether the promotion before the one at index i was cut short.
-// An unrecorded history may then be the newest, where it is otherwise the oldest.
+// followsLostOutcome reports whether the promotion before the one at index i is open or was
+// cancelled. An unrecorded history, which normally ranks as the oldest, may then be the newest.
 func (l Log) followsLostOutcome(i int) bool {
 	for _, st := range slices.Backward(l.state.Ledger[:i]) {
 		if st.Op == model.OpPromote {
@@ -122,9 +121,9 @@ func (l Log) followsLostOutcome(i int) bool {
 	return false
 }
 
-// orderReached returns the order of the first recorded history that descends from the promotion at
-// index i, or 0. If its outcome was lost, the history that it started is not recorded: it shows as
-// the start of the next promotion or, until then, as the current history of a replica.
+// orderReached returns the State.Order of the first recorded history that descends from the
+// promotion at index i, or 0. If that promotion's outcome was lost, its history is unrecorded, and
+// appears only as the next promotion's starting point or as current, a replica's present history.
 func (l Log) orderReached(i int, current string) int {
 	s := l.state
 	for j, st := range s.Ledger[i:] {
@@ -142,8 +141,8 @@ func (l Log) orderReached(i int, current string) int {
 	return 0
 }
 
-// failedWithoutBranching reports whether the promotion at index i reported no history, and a later
-// one shows that it started none: the history that it began from was still the newest.
+// failedWithoutBranching reports whether the promotion at index i started no history: it reported
+// none, and a later promotion shows that the history which it began from was still the newest.
 func (l Log) failedWithoutBranching(i int) bool {
 	s := l.state
 	from := s.Ledger[i].Args.History

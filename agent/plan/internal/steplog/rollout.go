@@ -38,8 +38,8 @@ func (l Log) LastUpdateProgress(since uint64) time.Time {
 	return time.Time{}
 }
 
-// OneWayWriter returns the version that last ran on a service's data, if a preflight has found that
-// it cannot be rolled back to the last complete one. A start that timed out may have run it.
+// OneWayWriter returns the version that last ran on a service's data if a preflight found that it
+// cannot be rolled back to the last complete version, or "". A start that timed out counts as run.
 func (l Log) OneWayWriter(node model.NodeID, service string) string {
 	complete := l.state.Complete[model.PartDatabase]
 	old := complete.Target.Version

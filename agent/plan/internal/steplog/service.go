@@ -163,7 +163,7 @@ func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter 
 		case st.Op == model.OpStart:
 			r.Starts++
 		case st.Op == model.OpStop && st.Rule == model.RuleRepair:
-			// A stop that names a target was requested or changed the version, and was no remedy.
+			// A stop with Args.Engine set served a request or a version change, not a repair.
 			remedy := st.Args.Engine == ""
 			r.Restarted = r.Restarted || (inOutage || recent && remedy) && o.Done()
 		case st.Op == model.OpFollow:
@@ -201,7 +201,7 @@ func (l Log) CostlyCloneFailures(node model.NodeID, service string) Attempts {
 // StoppedByRollout reports whether a rollout stopped a service, and no start has succeeded since.
 func (l Log) StoppedByRollout(node model.NodeID, service string) bool {
 	start := l.lastDone(node, service, model.OpStart)
-	// A primary that its switchover has shut down gets no stop. Its switch may not have reported.
+	// Check the switch too, even an open one: a primary shut down by its fence has no stop step.
 	steps := []*model.Step{l.lastDone(node, service, model.OpStop), l.Attempts(node, service, model.OpSwitch, 0).Last()}
 	return slices.ContainsFunc(steps, func(st *model.Step) bool {
 		return st != nil && st.Rule == model.RuleUpgrade && (start == nil || start.ID < st.ID)

@@ -44,7 +44,6 @@ func Accept(tx *txn.Tx, old *model.Accepted) error {
 	return nil
 }
 
-// backupsKey returns the key of a repository's block in the desired state.
 func backupsKey(second bool) string {
 	if second {
 		return "backups.second"
@@ -56,7 +55,8 @@ func hasMoved(b *model.BackupState, policy *model.BackupPolicy) bool {
 	return b != nil && (policy == nil || policy.Repository.String() != b.Repository)
 }
 
-// checkRepositoriesDiffer is not left to the parser, because the names default to the cluster's.
+// checkRepositoriesDiffer refuses a second repository that is also the first or the bootstrap
+// source. The parser cannot check this, because a repository's name defaults to the cluster's name.
 func checkRepositoriesDiffer(first, second *model.BackupPolicy) error {
 	if first == nil || second == nil {
 		return nil
@@ -74,8 +74,8 @@ func checkRepositoriesDiffer(first, second *model.BackupPolicy) error {
 	return nil
 }
 
-// adaptBackups returns the record of the first or second repository under a new policy, without
-// leftovers. A repository that changes places keeps its record, and so its damaged backups.
+// adaptBackups returns the record of the first or second repository under a new policy, with
+// Leftovers cleared. A repository keeps its record, including Damaged, if first and second swap.
 func adaptBackups(tx *txn.Tx, before model.State, policy *model.BackupPolicy, second bool) *model.BackupState {
 	if policy == nil {
 		return nil
@@ -113,7 +113,6 @@ func writtenRepository(d *model.Accepted, second bool) *model.Repository {
 	return nil
 }
 
-// requestedBackups returns the repository that a request is about.
 func requestedBackups(tx *txn.Tx, r model.Request) (*model.BackupSet, error) {
 	switch b := tx.State.BackupSet(r.Second); {
 	case b != nil:
@@ -287,13 +286,14 @@ func backupSucceeded(tx *txn.Tx, b *model.BackupSet, st model.Step, result model
 
 func backupFailed(tx *txn.Tx, b *model.BackupSet, st model.Step, result model.BackupResult) {
 	if st.Op == model.OpBackupPrepare {
-		// An operator's decision, or a promotion since the record was written, takes precedence.
+		// Record that another cluster has taken over the repository, unless an operator has asked
+		// to reclaim it or to demote, or this cluster has not owned it since its promotion.
 		if result.ReplacedBy != "" && !b.Second && b.HasOwned() && b.ReclaimFrom == "" && !tx.State.WantsDemotion() {
 			tx.State.ReplacedBy = result.ReplacedBy
 		}
 		return
 	}
-	// Find out cheaply whether the repository is the cause, and when it is back.
+	// Request a repository check, a cheap way to see if the repository is down and when it is back.
 	b.Prepare.Requested = tx.State.LastStep + 1
 	if st.Op == model.OpBackupVerify && result.Damaged {
 		b.FullFrom = tx.State.LastStep + 1

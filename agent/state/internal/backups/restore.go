@@ -122,8 +122,8 @@ func placeRestore(tx *txn.Tx, t model.Transition) error {
 	return nil
 }
 
-// commitRestore makes the copy the cluster's data. Its node counts as superseded like all others
-// until the copy has replaced its old data, so that those cannot be promoted.
+// commitRestore makes the restored copy the cluster's data. The restoring node counts as superseded
+// like all others until the copy is activated, so that its old data cannot be promoted.
 func commitRestore(tx *txn.Tx) error {
 	r, p := tx.State.Restore, tx.State.Primary
 	m, err := restoreNode(tx, string(r.Node))
@@ -198,7 +198,7 @@ func activated(tx *txn.Tx, st model.Step) {
 	for _, b := range tx.State.BackupSets() {
 		b.FullFrom, b.Create.Failures = tx.State.LastStep+1, 0
 	}
-	// A recovery replaces the owner of both repositories; a test copy that of neither.
+	// A disaster recovery takes over the second repository too; a test restore takes over neither.
 	if b := tx.State.SecondBackups; b != nil && tx.State.Restore.Bootstrap && tx.State.BackupPolicy().TakesOver() {
 		b.TakeOver = true
 	}

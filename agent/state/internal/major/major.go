@@ -81,7 +81,7 @@ func Continue(tx *txn.Tx) error {
 	return nil
 }
 
-// approve also requests a backup, for which the upgrade waits.
+// approve records the approval of the upgrade, and requests a backup that the upgrade waits for.
 func approve(tx *txn.Tx) {
 	tx.State.Major.Approved = tx.At
 	if b := tx.State.BackupSet(!tx.State.WritesBackups()); b != nil && b.Writable && tx.State.Standby == nil {
@@ -215,7 +215,7 @@ func InterruptForPause(tx *txn.Tx) {
 	SealUndo(tx)
 }
 
-// ForgetNode takes a member that has left out of the upgrade.
+// ForgetNode removes a member that has left the cluster from the upgrade.
 func ForgetNode(tx *txn.Tx, id model.NodeID) {
 	if m := tx.State.Major; m != nil {
 		if m.IsReserve(id) {

@@ -70,7 +70,7 @@ func CancelUndoSteps(tx *txn.Tx, reason string) {
 	tx.CancelSteps(reason, func(st model.Step) bool { return slices.Contains(ops, st.Op) })
 }
 
-// GiveUpUndo stays on the new version, and has its primary started again.
+// GiveUpUndo abandons an undo. The cluster stays on the new version, whose primary is restarted.
 func GiveUpUndo(tx *txn.Tx, reason string) {
 	m := tx.State.Major
 	CancelUndoSteps(tx, "the undo was given up")

@@ -156,8 +156,7 @@ func RecordOutcome(tx *txn.Tx, st model.Step) {
 	}
 }
 
-// recordPreparation records a node's second findings. An approval covers only the risks that were
-// known.
+// recordPreparation records what a node found while preparing. A new risk revokes the approval.
 func recordPreparation(tx *txn.Tx, node model.NodeID, found model.MajorFindings) {
 	m := tx.State.Major
 	known := m.Risks()

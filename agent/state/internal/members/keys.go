@@ -16,7 +16,7 @@ import (
 // hand, long after it received its certificate.
 const JoinWithin = 24 * time.Hour
 
-// keepAdmitted limits the number of admissions, which also let removed nodes rejoin.
+// keepAdmitted is how many admitted keys the state retains. Removed nodes rejoin with those too.
 const keepAdmitted = 256
 
 // Admit lets the holder of a key become a member.
@@ -33,7 +33,7 @@ func Admit(tx *txn.Tx, name, key string, until time.Time) error {
 	return nil
 }
 
-// retireCA stops accepting new nodes whose certificates the given CA, if any, has signed.
+// retireCA stops accepting new nodes whose certificates the CA with this fingerprint has signed.
 func retireCA(tx *txn.Tx, fingerprint string) {
 	if fingerprint != "" && !slices.Contains(tx.State.Closed, fingerprint) {
 		tx.State.Closed = append(slices.Clip(tx.State.Closed), fingerprint)

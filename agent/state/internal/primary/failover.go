@@ -96,7 +96,6 @@ func RecordFence(tx *txn.Tx, t model.Transition) error {
 	return nil
 }
 
-// commitFailover is the commit point of a failover.
 func commitFailover(tx *txn.Tx, to model.Member) error {
 	f := tx.State.Failover
 	if why := tx.State.CannotReplace(to.ID); why != "" {

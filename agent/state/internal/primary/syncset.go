@@ -36,8 +36,8 @@ func ChangesSyncSet(tx *txn.Tx, st model.Step) bool {
 		(st.Op == model.OpSync || st.Op == model.OpPromote || st.Op == model.OpConfigure)
 }
 
-// AnticipateSyncChange lowers the committed guarantee before st can take effect, and returns to the
-// synchronous set every member that st may make the primary count.
+// AnticipateSyncChange lowers the committed number of synchronous replicas before st takes effect,
+// and adds back to the synchronous set every member that the primary may count after st.
 func AnticipateSyncChange(tx *txn.Tx, st model.Step) {
 	setting := st.Args.Sync
 	if setting != nil {

@@ -299,7 +299,6 @@ func closeRollout(tx *txn.Tx) {
 		tx.State.Rollout.Generation, tx.At.Sub(tx.State.Rollout.Opened).Round(1e6))
 }
 
-// subject returns what a part updates on one node: "agent" or "database".
 func subject(p model.Part) string {
 	if p == model.PartAgents {
 		return "agent"

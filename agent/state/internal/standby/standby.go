@@ -159,8 +159,8 @@ func promote(tx *txn.Tx, t model.Transition) error {
 }
 
 // checkOwnerFrom returns BackupState.CheckOwnerFrom for the pending promotion. Taking over the
-// repository fences the source, so a drill must not do it. Unreachable standby.sources are evidence
-// that the source is down, but only for a while.
+// repository fences the source, so a forced promotion (perhaps a drill) must check that the source
+// is down. If standby.sources were found unreachable, that check is waived for a while.
 func checkOwnerFrom(tx *txn.Tx) time.Time {
 	switch policy := tx.State.StandbyPolicy(); {
 	case tx.State.Format < model.FormatOperations, !policy.Promote.AcceptDataLoss:

@@ -163,7 +163,7 @@ func Close(tx *txn.Tx, o model.Outcome) error {
 			"%s%s on %s (attempt %d) %s: %s", st.Op, model.InRepository(st.OnSecond()), tx.Name(st.Node),
 			st.Attempt, o.Status, o.Reason)
 	case st.Op == model.OpPreflight && st.Args.Epoch > 0 && tx.State.Format >= model.FormatControls:
-		// The switchover or failover that asked reports the blockers.
+		// No event here: the switchover or failover that ran the preflight reports its blockers.
 		standby.CancelPromotionIfSourceLives(tx, st)
 	case st.Op == model.OpPreflight && len(o.Result.Blockers) > 0:
 		// Older agents do not emit this event, and a lease's serial depends on the event count.
@@ -270,7 +270,7 @@ func resolveDependents(tx *txn.Tx, before model.Step) {
 }
 
 // checkDependentOutcome turns the success of a dependent step into a failure unless the node
-// verified the position that was committed. The node received that position before the commit.
+// verified the committed position. The node was given its position before that was committed.
 func checkDependentOutcome(tx *txn.Tx, st model.Step, o model.Outcome) (model.Outcome, error) {
 	if st.After == 0 || !o.Done() {
 		return o, nil

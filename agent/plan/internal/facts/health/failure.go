@@ -51,7 +51,8 @@ func PrimaryFailure(c *facts.Cluster, n upgrade.Node) string {
 	if regression := primaryRegression(c, n, in); in.Running && regression != "" && !PrimaryFollowsStray(c) {
 		return regression
 	}
-	// An update that has broken the primary is rolled back first, which resets its FirstStep.
+	// If an update broke the primary, try its rollback first. Only failures since FirstStep count,
+	// and a rollback resets FirstStep.
 	failed, update := c.Steps.FailedPromotions(), c.Updates()[n.ID()]
 	count := facts.Tally(failed, func(st model.Step) bool { return st.ID >= update.FirstStep })
 	if count >= 2*facts.MaxAttempts || count >= facts.MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != model.PartOpen) {

@@ -84,7 +84,7 @@ func StrayPrimary(c *facts.Cluster) (upgrade.Node, bool) {
 			continue
 		}
 		in := c.ServiceOn(n).Instance
-		// A failover can outrun the timeout of the old primary's last status call.
+		// Ignore a report that predates the failover's kill of this node, the old primary.
 		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpFence, 0).Last(); kill != nil &&
 			kill.Args.Kill && !kill.Since.After(c.State.Primary.Since) && !n.View.Contact.After(kill.Since) {
 			continue
@@ -109,8 +109,8 @@ func WasFencedBySwitchover(c *facts.Cluster, id model.NodeID) bool {
 }
 
 // PrimaryFollowsStray reports whether the recorded primary replicates from a member that was
-// promoted by hand, as after Redis's FAILOVER command. It has then lost nothing, and receives that
-// member's writes. While the link is up, that member's own report may be too old to show this.
+// promoted by hand, as after Redis's FAILOVER command. The primary has then lost no writes. A
+// streaming link is proof enough, because the member's own report may be out of date.
 func PrimaryFollowsStray(c *facts.Cluster) bool {
 	own := c.PrimaryService().Instance
 	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&

@@ -11,9 +11,9 @@ import (
 	"ferryman/upgrade"
 )
 
-// Serves reports whether stopping n could reduce the cluster's service. An unhealthy database
-// counts while it replicates, accepts writes or cannot be observed, and a fenced one until another
-// accepts writes.
+// Serves reports whether stopping n could reduce the cluster's service. An unhealthy database still
+// serves if it replicates, accepts writes or cannot be observed. A fenced one serves until another
+// node accepts writes.
 func Serves(c *facts.Cluster, n upgrade.Node) bool {
 	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
 }

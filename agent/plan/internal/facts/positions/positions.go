@@ -29,9 +29,9 @@ func Of(c *facts.Cluster, in model.Instance) election.Position {
 	return at
 }
 
-// mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
-// promotion that reported no result: its node has written on that history, or is the primary and
-// has lost it in a crash. A history on which a node was fenced was begun by hand.
+// mayBeFromLostPromotion reports whether in's unrecorded history may come from a promotion whose
+// result was never reported: the promoted node has written on that history, or is the primary and
+// has lost it in a crash. A history on which a replica was fenced was begun by hand instead.
 func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	own := c.PrimaryService().Instance
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
@@ -48,8 +48,8 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 // IsAhead reports whether a has more of this cluster's writes than b.
 func IsAhead(c *facts.Cluster, a, b model.Instance) bool { return Of(c, a).Ahead(Of(c, b)) }
 
-// PrimaryInstance returns the primary's instance with the highest position that it is known to have
-// reached. Unproven data count, so that a primary does not yield to a replica that lacks them.
+// PrimaryInstance returns the primary's instance at the highest position that it is known to have
+// reached. That includes Instance.Unproven, so that no replica without those data replaces it.
 func PrimaryInstance(c *facts.Cluster) model.Instance {
 	in := c.PrimaryService().Instance
 	in.Position += uint64(in.Unproven)
@@ -110,8 +110,8 @@ func Reached(c *facts.Cluster) (all []election.Position) {
 	return all
 }
 
-// CompareWithReplicas holds an election between the running replicas and holder, which has the data
-// of the read-only primary up to own. Unless those are intact, they may have regressed.
+// CompareWithReplicas holds an election between the running replicas and holder, the node that has
+// the read-only primary's data, up to own. intact says that no crash can have truncated those data.
 func CompareWithReplicas(c *facts.Cluster, holder model.NodeID, own model.Instance, intact bool) election.Verdict {
 	var e election.Evidence
 	// The failover that chose the primary has already judged the nodes that it passed over.
@@ -135,8 +135,8 @@ func CompareWithReplicas(c *facts.Cluster, holder model.NodeID, own model.Instan
 		node.Replicates = true
 		e.Nodes = append(e.Nodes, node)
 	}
-	// A replica was chosen with enough evidence or with consent, so a better one needs neither
-	// again.
+	// If the primary is a newly elected replica, its election already had enough evidence or
+	// consent. A replica that is further ahead then needs neither.
 	policy := ElectionPolicy(c)
 	policy.Consent = judged && !c.Steps.PrimaryWasPromotedLast()
 	if prefersAvailability(c) && !c.LeaseEnforced() {
@@ -225,8 +225,8 @@ func AbsentReplicaAhead(c *facts.Cluster) (upgrade.Node, bool) {
 	return upgrade.Node{}, false
 }
 
-// startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too
-// and knows its position from disk.
+// startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too and
+// can read its position from disk.
 func startsBesideRestartedPrimary(c *facts.Cluster, n upgrade.Node) bool {
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && c.ServiceOn(n).Traits.TellsDown &&
 		(health.IsUpdateRunning(c, n) || c.Elapsed(facts.Later(outSince(n), n.View.Moved)) < facts.StallAfter)
@@ -251,8 +251,8 @@ func PrimaryOnForeignHistory(c *facts.Cluster) bool {
 	return !c.Steps.PromotionMayExplain(history)
 }
 
-// UnreadableBy returns the version that has written a service's data, if version cannot read them.
-// A preflight says that only about the last complete version.
+// UnreadableBy returns the version that wrote a service's data if version cannot read them, or "".
+// Preflights establish this only for the last complete version, so any other version gives "".
 func UnreadableBy(c *facts.Cluster, version string, node model.NodeID, slot string) string {
 	if !c.SinglePrimary || slot != c.State.Primary.Slot || version == "" ||
 		version != c.State.Complete[model.PartDatabase].Target.Version {

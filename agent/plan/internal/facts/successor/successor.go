@@ -22,7 +22,7 @@ import (
 // rejectFor is how long a node that failed a switchover's preflight is not chosen automatically.
 const rejectFor = 20 * time.Second
 
-// The limits from which an archive backlog is expected to delay the restart of an old primary.
+// An archive backlog this old or this long is expected to delay the restart of an old primary.
 const (
 	archiveStallAfter  = time.Minute
 	longArchiveBacklog = 10 // files
@@ -42,9 +42,8 @@ func bestOf(c *facts.Cluster, nodes []upgrade.Node, target model.Target) (upgrad
 	return upgrade.Successor(nodes, c.State.Primary, c.PrimaryService(), target)
 }
 
-// BestLossless is Best for a switchover that no operator has asked for. Unless the
-// primary is failing or the policy consents, there is none if that would lose what only the primary
-// has.
+// BestLossless is Best for a switchover that no operator asked for. It finds no candidate if that
+// would lose unreplicated objects, unless the primary is failing or the policy accepts the loss.
 func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
 	to, why, ok = Best(c, target)
 	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
@@ -98,8 +97,9 @@ func SwitchoverJustFailed(c *facts.Cluster, nodes ...model.NodeID) bool {
 	})
 }
 
-// StandingBlocker returns a node's blocker that is also a warning, such as an invalid
-// configuration. It lasts until an operator acts. It never prevents leaving an unhealthy primary.
+// StandingBlocker returns a blocker on the node that is also a warning, such as an invalid
+// configuration, and so lasts until an operator acts. It returns "" if there is none, or if the
+// primary is unhealthy and should be replaced anyway.
 func StandingBlocker(c *facts.Cluster, id model.NodeID) string {
 	node := c.View.Nodes[id]
 	svc, _ := node.Status.Service(c.State.Primary.Slot)
@@ -237,9 +237,8 @@ func OldPrimaryMayHaveRegressed(c *facts.Cluster, sw *model.Switchover) bool {
 	return start != nil || c.Steps.RestartedSince(c.Steps.LastSuccess(sw.From, sw.Slot, model.OpPromote))
 }
 
-// BetterCandidate returns why another node has or may have more than both the candidate of sw and
-// the old primary, whose data end at final, or "". The primary had then restarted with less than it
-// wrote.
+// BetterCandidate returns why another node is or may be ahead of both sw's candidate and the old
+// primary, whose data end at final, or "". That happens if the primary lost writes in a restart.
 func BetterCandidate(c *facts.Cluster, sw *model.Switchover, final model.Result) string {
 	to, _ := c.Node(sw.To)
 	most, _ := c.LiveInstance(to)

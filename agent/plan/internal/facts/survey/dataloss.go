@@ -67,8 +67,8 @@ func acknowledgedWritesKept(history string) string {
 	return "every synchronous commit on " + model.HistoryText(history) + " is on the new primary"
 }
 
-// KeptAcknowledgedWrites reports whether the failover to an epoch recorded the statement of
-// KeepsAcknowledgedWrites for a history. Without that event, a loss is assumed to be possible.
+// KeptAcknowledgedWrites reports whether the event of the failover to epoch says that all
+// acknowledged writes of history were kept. Without that event, a loss is assumed to be possible.
 func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool {
 	return slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
 		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))

@@ -106,8 +106,8 @@ func (e Election) objection(n upgrade.Node, h model.Held) string {
 	return objection
 }
 
-// promotedByHand objects to a replica that is on a history on which it was fenced as a stray
-// primary. An operator who wants its data has to name it.
+// promotedByHand returns an objection to a replica that was promoted by hand and then fenced, and
+// is still on that history, or "". An operator who wants its data must name the node.
 func (e Election) promotedByHand(h model.Held) string {
 	if h.Node == e.f.From || h.Node == e.f.To || h.History == "" || e.c.State.Order(h.History) > 0 {
 		return ""
@@ -119,7 +119,7 @@ func (e Election) promotedByHand(h model.Held) string {
 		e.c.Name(h.Node), model.HistoryText(h.History))
 }
 
-// regressedSinceAnswer objects to a node that crashed after it answered and came up with less.
+// regressedSinceAnswer returns an objection if n crashed after answering and lost data, or "".
 func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 	in, live := e.c.LiveInstance(n)
 	if !live || !positions.IsAhead(e.c, answered(h), in) {
@@ -135,7 +135,7 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 		n.Name(), facts.DataText(in))
 }
 
-// whyInconclusive returns why the answer h does not show which writes in has confirmed, or "".
+// whyInconclusive returns why the answer h does not show which writes its node confirmed, or "".
 func (e Election) whyInconclusive(h model.Held, in model.Instance) string {
 	switch name := e.c.Name(h.Node); {
 	case in.Initialised && h.History == "" && len(h.Blockers) > 0:
@@ -147,8 +147,8 @@ func (e Election) whyInconclusive(h model.Held, in model.Instance) string {
 	return ""
 }
 
-// lastOfLeavingReplicas objects to an automatic failover if all synchronous replicas are leaving.
-// A dead one may then have been removed although the others lack the writes that it confirmed.
+// lastOfLeavingReplicas objects to an automatic failover if all synchronous replicas are leaving. A
+// dead replica may then have been removed, although only it had some acknowledged writes.
 func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 	s := &e.c.State
 	stays := func(id model.NodeID) bool { return s.Members[id].Want != model.WantLeaving }

@@ -17,7 +17,8 @@ type Importance int
 // The levels of importance.
 const (
 	Redundant Importance = iota
-	// Useful means that without the node, its group would be smaller than another or uncovered.
+	// Useful means that without the node, its group would be smaller than another group, or one of
+	// its services would have no replacement (see UncoveredService).
 	Useful
 	// Essential means that no other node runs one of its services or has its data.
 	Essential
@@ -60,9 +61,9 @@ func UncoveredService(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) s
 	return ""
 }
 
-// UnknownGroup returns the name of a node among others that may replace a service of n and does not
-// report its group, or "". Such a service may simply have no group, unless another one of its tier
-// has one or the first tier, which may be the source of that information, is down.
+// UnknownGroup returns the name of a node in others that might replace a service of n but reports
+// no group, or "". A missing group is suspicious only if another service of the tier reports one,
+// or if the first tier, which may be the source of that information, is down.
 func UnknownGroup(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) string {
 	if len(c.Tiers) < 2 {
 		return ""

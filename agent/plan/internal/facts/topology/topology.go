@@ -117,8 +117,8 @@ func IsStalledClient(c *facts.Cluster, p facts.Placed) bool {
 		!down.IsZero() && c.Now.Sub(down) < facts.StallAfter
 }
 
-// RestartAdmits reports whether o is a replacement that cannot come up before p has been restarted:
-// p distributes the configuration, or serves clients and must learn the address of o's data.
+// RestartAdmits reports whether the replacement service o cannot come up until p is restarted,
+// because p distributes the configuration, or serves clients and must learn o's address.
 func RestartAdmits(c *facts.Cluster, p, o facts.Placed) bool {
 	if p.Needs(c.State.Topology) != model.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
 		return false
