@@ -129,8 +129,8 @@ func TestEditedFilesOnAHost(t *testing.T) {
 	is(config, mineToo)
 	restartAndCheck(t, "0.1.1", db)
 
-	// A purge of a cluster member removes only the package's own files. The configuration is broken
-	// here, so membership is unknown and is assumed.
+	// A purge on a cluster member removes only the package's own files. The configuration is broken
+	// here, so the script cannot check membership and assumes that the host is a member.
 	write(t, config, mineToo+"nonsense: 1\n")
 	apt(t, "purge", "ferryman")
 	exists(t, config, false)

@@ -133,7 +133,8 @@ func (f *fedora) refuses(t *testing.T) {
 	}{
 		{redis("u99"), "", "", "no package repository of this host offers redis-server 5:7.0.15-u99 (available versions: 5:7.0.15-"},
 		{redis("unsigned"), "", "", "not signed by a key that rpm trusts"},
-		// dnf would import the repository's key, which the snapshot of rpm's keys would reveal.
+		// The installer must not let dnf import the repository's key. The snapshot includes rpm's
+		// keys, so it would reveal an import.
 		{redis("u10"), "rpm -e --allmatches gpg-pubkey", "rpm --import /srv/key.asc", "not signed by a key that rpm trusts"},
 		{redis("unsigned"), "sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo", "sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo", "not signed by a key that rpm trusts"},
 		{redis("u10"), "mv /srv/r/redis-tools-7.0.15-u7* /srv/gone && createrepo_c -q /srv/r && dnf-3 -q makecache --refresh", "mkdir -p /var/cache/dnf/mine/packages && mv /srv/gone/* /var/cache/dnf/mine/packages",
@@ -187,8 +188,8 @@ func (f *fedora) refuses(t *testing.T) {
 
 func (f *fedora) forthAndBack(t *testing.T) {
 	process := property(t, "redis-server", "InvocationID")
-	// Act as if the first desired state had named the installed version. That redis-doc requires
-	// exactly this version is noticed only when the version changes.
+	// Stage the installed version, as if the first desired state had named it. The installer
+	// notices that redis-doc requires exactly this version only when the version changes.
 	must(t, "rm", "-r", string(f.Keep))
 	if err := f.stage(t, redis("u7")); err != nil {
 		t.Fatal(err)

@@ -479,8 +479,8 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	}
 
 	// The guard kills the database at the deadline without the agent, even if the guard was itself
-	// killed after being armed. Its only privilege is running as the same user; it is not in the
-	// database's user namespace.
+	// killed after being armed. The guard needs only to run as the database's user; it is outside
+	// the database's user namespace.
 	must(t, "systemctl", "stop", "ferryman")
 	must(t, "systemctl", "start", unit)
 	st := askGuard(t, `{"op":"check"}`)

@@ -60,8 +60,8 @@ func packages(t *testing.T, version, format string) []string {
 	return found
 }
 
-// This test covers unknown arguments and those that must have no effect. The others are tested on a
-// host.
+// The package scripts must reject unknown arguments, and do nothing for the arguments listed here.
+// Tests on a host cover the remaining arguments.
 func TestMaintainerScriptArguments(t *testing.T) {
 	t.Parallel()
 	for script, arguments := range map[string][]string{
@@ -109,8 +109,9 @@ func TestUnitsAreHardened(t *testing.T) {
 	}
 }
 
-// Rolling back an unconfirmed agent upgrade takes another start, whatever the exit status. Only
-// ExitStay keeps the agent down, and it does not count as a failure.
+// systemd must restart the agent whatever its exit status, because an unconfirmed agent upgrade is
+// rolled back at the next start. Only ExitStay keeps the agent down, and it does not count as a
+// failure.
 func TestAgentUnitAlwaysRestarts(t *testing.T) {
 	t.Parallel()
 	unit, err := os.ReadFile("systemd/ferryman.service")
@@ -128,7 +129,8 @@ func TestAgentUnitAlwaysRestarts(t *testing.T) {
 	}
 }
 
-// A named instance must get every fix and every restriction of the default one.
+// The template units for named instances must equal the default units apart from the instance name,
+// so that they get every fix and restriction.
 func TestTemplatesMatchTheDefaultUnits(t *testing.T) {
 	t.Parallel()
 	plain := strings.NewReplacer(", instance %i", "", " --instance %i", "", "instances/%i/", "", "@%i", "")

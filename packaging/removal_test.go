@@ -174,7 +174,7 @@ func TestRemovalOnAHost(t *testing.T) {
 	if got := must(t, "dpkg-query", "-W", "-f", "${db:Status-Status}", "ferryman"); got != "installed" {
 		t.Errorf("the package after a removal that was refused: got %q", got)
 	}
-	// The same holds if the operator has already stopped the agent.
+	// The removal is also refused if the operator has already stopped the agent.
 	must(t, "systemctl", "stop", "ferryman")
 	m.arm(t)
 	m.refused(t, "dpkg", "--remove", "ferryman")
@@ -203,7 +203,8 @@ func TestRemovalOnAHost(t *testing.T) {
 	m.start(t)
 	m.expectManaged(t, "after it was installed again")
 
-	// With a broken configuration, membership is unknown and is assumed.
+	// With a broken configuration, the script cannot check membership and assumes that the host is
+	// a member.
 	must(t, "sh", "-c", "echo 'nonsense: 1' >>/etc/ferryman/agent.yaml")
 	m.expectRemoved(t, "dpkg", "--purge", "ferryman")
 	exists(t, "/etc/ferryman/agent.yaml", false)
@@ -238,7 +239,8 @@ func TestRemovalOnAHost(t *testing.T) {
 	m.configure(t)
 	must(t, "ferryman", "setup")
 	m.leave(t)
-	// As long as the drop-in cannot be removed, the database needs the program.
+	// If the files that setup wrote cannot be removed, the removal must fail, because the
+	// database's unit still needs the ferryman binary.
 	const rules = "/etc/polkit-1/rules.d/60-ferryman.rules"
 	must(t, "sh", "-c", "rm "+rules+" && mkdir "+rules)
 	if out, ok := run(t, "dpkg", "--remove", "ferryman"); ok {

@@ -35,7 +35,7 @@ func batch(next func(model.State, model.View, time.Time) model.Decision,
 	for range maxRounds {
 		b.left = nil
 		d = next(b.after, v, now)
-		// Apply takes an entry's transitions before its steps, which a new phase may not allow.
+		// Apply runs transitions before steps, so a new upgrade phase could forbid earlier steps.
 		entersPhase := slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveMajor })
 		if entersPhase && len(b.cmd.Steps) > 0 || !b.add(d) {
 			break

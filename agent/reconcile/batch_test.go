@@ -102,7 +102,7 @@ func TestBatchRunsUntilThePlannerProposesNothing(t *testing.T) {
 	}
 }
 
-func TestBatchTakesOutcomesOfOpenStepsOnce(t *testing.T) {
+func TestBatchCommitsOneFinalOutcomePerOpenStep(t *testing.T) {
 	t.Parallel()
 	s := build(t, append(bootstrapped(),
 		state.Command{Steps: []model.Step{step("n1", model.OpStart, nil), step("n2", model.OpStart, nil), step("n3", model.OpStart, nil)}},
@@ -132,7 +132,7 @@ func TestBatchOmitsRefusedProposals(t *testing.T) {
 	s := build(t, bootstrapped()...)
 	plan := func(s model.State, _ model.View, _ time.Time) model.Decision {
 		d := model.Decision{
-			// Not before the database is initialised.
+			// Apply refuses this move, because the database is not initialised yet.
 			Moves: []model.Transition{{Kind: model.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}},
 			Waits: []model.Wait{{Code: "own"}},
 		}
@@ -150,7 +150,8 @@ func TestBatchOmitsRefusedProposals(t *testing.T) {
 	if got, want := open(must(t, s, cmd)), []string{"start n2", "start n3"}; !slices.Equal(got, want) {
 		t.Errorf("open = %q, want %q", got, want)
 	}
-	// Only the last round's waits are reported, and it does not propose the refused steps again.
+	// Only the last planner round's waits are reported, and that round does not propose the refused
+	// steps again.
 	var codes []string
 	for _, w := range d.Waits {
 		codes = append(codes, w.Code)
@@ -207,9 +208,9 @@ func TestPlannerSeesTheStateThatTheBatchProduces(t *testing.T) {
 	}
 }
 
-// The batch that shortens a lease must not also lower Longest, because the view still describes the
-// previous length.
-func TestBatchDoesNotForgetALongerLease(t *testing.T) {
+// A batch that shortens the lease must leave Lease.Longest unchanged, because grants of the
+// previous length may still be valid. The batch's view of the lease also predates the change.
+func TestShorteningTheLeaseStillHonorsEarlierLongerGrants(t *testing.T) {
 	t.Parallel()
 	s := build(t, bootstrapped()...)
 	seconds := func(n int) model.Duration { return model.Duration(n) * model.Duration(time.Second) }

@@ -6,8 +6,8 @@ import (
 	"ferryman/model"
 )
 
-// dependentPosition returns the position to send with st: the result of the step that st depends
-// on, if that result is not committed yet. It returns false if st must wait.
+// dependentPosition reports whether st can be sent: its prerequisite step, if any, must have
+// succeeded. If that outcome is not committed yet, it also returns the outcome's position.
 func dependentPosition(s model.State, st model.Step, heard []model.Outcome) (*model.Place, bool) {
 	before, ok := s.Step(st.After)
 	if !ok || !before.Open() {
@@ -21,11 +21,10 @@ func dependentPosition(s model.State, st model.Step, heard []model.Outcome) (*mo
 	return &model.Place{History: o.Result.History, Position: o.Result.Position}, true
 }
 
-// deferDependentOutcomes filters out the outcomes that must be committed with one that has not
-// arrived yet: the outcome of a step that another depends on, while the dependent step's node is
-// reachable, and the outcome of a step whose dependency has none. A fence and the proof that the
-// switchover candidate has caught up thus need only one commit. The planner closes both steps if
-// the wait is too long.
+// deferDependentOutcomes holds back outcomes so that a step and its prerequisite share one commit,
+// such as a switchover's fence and the check that the candidate has caught up. A step's outcome
+// waits for the prerequisite's. A successful prerequisite's outcome waits for the step's, as long
+// as the step's node is reachable. The planner closes both steps if the wait is too long.
 func deferDependentOutcomes(s model.State, heard []model.Outcome, answers func(model.NodeID) bool) []model.Outcome {
 	for _, st := range s.Ledger {
 		if !st.Open() {

@@ -44,7 +44,7 @@ func (t *term) fetch() {
 		}
 		if err != nil {
 			text := err.Error()
-			// One node's file is enough, and any node can be the leader.
+			// A missing file is no error once a desired state is accepted: only one node needs it.
 			if s, _ := t.Store.State(); t.Files && s.Accepted != nil && errors.Is(err, fs.ErrNotExist) {
 				text = ""
 			}

@@ -105,8 +105,8 @@ type Config struct {
 	Files bool
 	// Parse parses a desired state. It may set the digest even if it returns an error.
 	Parse func(raw []byte) (model.Accepted, error)
-	// Renews reports whether a desired state with the same content as the accepted one should
-	// replace it because of its signatures. Nil means never.
+	// Renews reports whether a fetched desired state should replace an accepted one with the same
+	// content, because its signatures differ. Nil means never.
 	Renews func(old, now model.Accepted) bool
 	// Allows returns an error if this node must not run one of the leader's steps. Nil allows all.
 	Allows func(model.State, model.Step) error
@@ -370,8 +370,8 @@ func (t *term) turn() {
 	t.publish(s, now)
 }
 
-// lease updates the view of the lease. A view taken before a failover was committed does not cover
-// the grants made until the commit; LeaseView.Closed distinguishes the two cases.
+// lease updates the leader's view of the lease. A view taken before a failover is committed can
+// miss later grants, so LeaseView.Closed records whether the view was taken after that commit.
 func (t *term) lease(s model.State) {
 	if t.Lease != nil {
 		t.view.Lease = t.Lease.View(s)
@@ -437,8 +437,8 @@ func (t *term) externalWaits(s model.State) []model.Wait {
 	return waits
 }
 
-// toldAfter is the number of consecutive refusals of a step after which they are reported. Until
-// then, the node may just not have learned of a new term yet.
+// toldAfter is how many times in a row a node must refuse a step before the leader reports it.
+// Fewer refusals may only mean that the node has not learned of a new Raft term yet.
 const toldAfter = 3
 
 // whyForbidden returns why this node must not run one of the leader's steps, or "".

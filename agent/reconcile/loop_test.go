@@ -294,7 +294,7 @@ func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 
 // A new leader waits for an unreachable node's first report for half a lease period if failover is
 // automatic, and longer otherwise.
-func TestNewLeaderWaitsForReportsLessThanALease(t *testing.T) {
+func TestNewLeaderWaitsLessThanALeaseForUnreachableNodes(t *testing.T) {
 	t.Parallel()
 	promoted := []state.Command{
 		{Steps: []model.Step{step("n1", model.OpInitialise, nil)}},

@@ -19,7 +19,7 @@ type watch struct {
 	bootID string
 	target uint64
 	proofs int
-	// caughtUp is the result, for the polling goroutine.
+	// caughtUp publishes the result of that check to the polling goroutine.
 	caughtUp atomic.Bool
 }
 
@@ -52,8 +52,8 @@ func (t *term) watch(s model.State) {
 	}
 }
 
-// pollStatus long-polls one node's status. The node responds when its status changes, or after
-// pollWait. The wait is shorter until it has caught up, because not every log entry is a change.
+// pollStatus long-polls one node's status, which returns on a change or after pollWait. Until the
+// node has caught up, polls are shorter, because applying a Raft entry may not count as a change.
 func (t *term) pollStatus(ctx context.Context, m model.Member, w *watch) {
 	var since uint64
 	retry := retryFirst
@@ -204,8 +204,8 @@ func lastProgress(old model.NodeView, seen statusResult) time.Time {
 	return old.Moved
 }
 
-// lastStop returns when one of the node's services last ended. A service that had not loaded its
-// data does not count, so that one which keeps failing to start is not expected back forever.
+// lastStop returns when one of the node's services last exited. It ignores services that had not
+// loaded their data, so that repeated failed starts do not keep the planner waiting forever.
 func lastStop(old model.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)

@@ -92,7 +92,8 @@ func TestHealthySince(t *testing.T) {
 	}
 }
 
-// Replicas are compared with Written.Previous, so it must not predate a change of durability.
+// Replicas' positions are compared with Written.Previous, an earlier position of the primary. That
+// position must be reset when the primary's replicas or synchronous settings change.
 func TestPreviousPositionIsResetWhenDurabilityChanges(t *testing.T) {
 	t.Parallel()
 	type report = model.Instance

@@ -214,8 +214,8 @@ func (t *term) sendHostRequest(ctx context.Context, op operation) error {
 	})
 }
 
-// minimal reports whether the api-server is, or may be, a minimal one, which recomputes the number
-// of missing hosts on each request. The server's response to a report reveals its kind.
+// minimal reports whether the api-server may be a minimal one: such a server recomputes the number
+// of missing hosts on each request. It finds out by sending a status report.
 func (t *term) minimal(ctx context.Context) bool {
 	if r, ok := t.loop.Report(); ok {
 		_ = t.Hosts.Report(ctx, r) // Current returns what this call reveals about the server

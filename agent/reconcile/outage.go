@@ -7,8 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// recordOutageAfter is how long an outage lasts before it is committed. Waiting keeps the Raft
-// entry out of a normal switchover, which it would prolong.
+// recordOutageAfter is how long a write outage must last before it is recorded in the Raft log. A
+// normal switchover finishes sooner, and so is not prolonged by an extra commit.
 const recordOutageAfter = 2 * time.Second
 
 // outageTracker remembers since when clients have been unable to write.
@@ -49,7 +49,7 @@ func (o *outageTracker) change(s model.State, v model.View, now time.Time) *mode
 	case s.Format < model.FormatControls || !deployed || s.Standby != nil || w.Status == recorded:
 		return nil
 	case w.Status == model.WritesUnknown && recorded == model.WritesUnavailable:
-		return nil // losing sight of an outage does not end it
+		return nil // an unknown status does not end the outage
 	case w.Status != model.WritesAvailable && now.Sub(w.Since) < recordOutageAfter:
 		return nil
 	}

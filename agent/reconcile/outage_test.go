@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestOutageSurvivesALeaderChange(t *testing.T) {
+func TestOutageStartTimeSurvivesALeaderChange(t *testing.T) {
 	t.Parallel()
 	began := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	s := model.State{Cluster: "c", Format: model.FormatControls,
@@ -45,7 +45,7 @@ func TestOutageSurvivesALeaderChange(t *testing.T) {
 	turn(&second, view(false), 4*time.Hour, false)
 }
 
-func TestStalledReplica(t *testing.T) {
+func TestReplicaIsStalledOnlyIfBehindAndNotAdvancing(t *testing.T) {
 	t.Parallel()
 	node := model.NodeView{Contact: time.Unix(0, 0)}
 	for i, tt := range []struct {

@@ -6,12 +6,12 @@ import (
 	"ferryman/model"
 )
 
-// recordPositionEvery bounds the writes that a primary can lose unnoticed if the leader and every
-// replica that confirmed them are lost with it. Each record costs a Raft log entry.
+// recordPositionEvery is how often the primary's position is committed. If the leader and all
+// copies of later writes are lost, that loss goes unnoticed. Each record costs a Raft log entry.
 const recordPositionEvery = 10 * time.Second
 
-// positionToRecord returns the primary's observed position if it is due to replace State.Written,
-// or nil. Only synchronous replication promises that a replica has what the primary has lost.
+// positionToRecord returns the primary's position if State.Written is due for an update, or nil. It
+// returns nil under asynchronous replication, where no replica need have reached that position.
 func positionToRecord(s model.State, v model.View, now time.Time) *model.Written {
 	last, seen := s.Written, v.Written
 	continues := last.Epoch == seen.Epoch && last.History == seen.History && last.Position <= seen.Position
@@ -26,8 +26,8 @@ func positionToRecord(s model.State, v model.View, now time.Time) *model.Written
 	return nil
 }
 
-// settledPosition returns the highest position that the primary has passed or a replica has
-// reached. The primary's very last one can lie inside a WAL record that a crash leaves unfinished.
+// settledPosition returns the highest position that the primary has moved past or a replica has
+// reached. The primary's latest position may lie inside a WAL record that a crash would cut short.
 func settledPosition(v model.View, primary model.Primary) uint64 {
 	position := v.Written.Previous
 	for id, n := range v.Nodes {

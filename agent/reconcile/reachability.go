@@ -13,12 +13,12 @@ import (
 // systemd restarts is back sooner.
 const recordAbsenceAfter = 10 * time.Second
 
-// reachabilityChanges returns the failures and returns of nodes that the event log lacks.
+// reachabilityChanges returns the changes in node reachability that no event has recorded yet.
 func reachabilityChanges(s model.State, v model.View, now time.Time) (changes []state.Reachability) {
 	if s.Format < model.FormatOperations {
 		return nil
 	}
-	recorded := map[model.NodeID]bool{} // as unreachable
+	recorded := map[model.NodeID]bool{} // true if the last event says unreachable
 	for i := range s.Events {
 		if e := &s.Events[i]; e.Code == model.EventNodeUnreachable || e.Code == model.EventNodeReachable {
 			recorded[e.Node] = e.Code == model.EventNodeUnreachable

@@ -119,7 +119,7 @@ func (t *term) hosts(names []string, minimal bool, err error, at time.Time) {
 	}
 	if err != nil {
 		h := &t.view.Hosts
-		h.Unmade = time.Time{} // it may come back with a provisioner
+		h.Unmade = time.Time{} // the server may restart with a provisioner
 		return                 // keep the last known list
 	}
 	names = slices.Clone(names)

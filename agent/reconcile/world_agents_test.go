@@ -15,7 +15,7 @@ type agentReleases struct {
 	selected string // the version of the next start
 	back     string // the version to restore if the selected one fails
 	trial    bool
-	failing  bool      // the new one was started and failed
+	failing  bool      // the selected version was started and failed
 	dies     time.Time // when the running version will crash
 	putBack  *model.PutBack
 }

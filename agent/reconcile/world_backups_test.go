@@ -13,8 +13,9 @@ import (
 	"ferryman/model"
 )
 
-// firstWithBackups is the seed, within each kind that has a primary, from which the cluster takes
-// backups and the operator restores them. Try them with -world.from 750000000000.
+// firstWithBackups is the lowest seed, within each kind of world that has a primary, at which the
+// cluster takes backups and the operator restores them. Run such worlds with -world.from
+// 750000000000.
 const firstWithBackups = kinds / 4 * 3
 
 // backupModel is a world's backup repositories, and the copies that nodes have restored from them.
@@ -298,8 +299,8 @@ func (w *world) noteBackups(before model.State) {
 	}
 }
 
-// checkBackups checks that superseded data take no writes, and that a running backup changes
-// nothing in what the planner does for the primary or for repair.
+// checkBackups checks that a node whose data a restore has superseded accepts no writes, and that a
+// running backup does not change the planner's decisions about the primary or about repairs.
 func (w *world) checkBackups() {
 	if w.archivist == nil {
 		return
@@ -321,7 +322,7 @@ func (w *world) checkBackups() {
 	without.Backups, without.SecondBackups = nil, nil
 	without.Ledger = slices.DeleteFunc(slices.Clone(without.Ledger), running)
 	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
-	preparesMajor := slices.ContainsFunc(want, func(action any) bool { // which does wait for a backup
+	preparesMajor := slices.ContainsFunc(want, func(action any) bool { // a major upgrade may wait for a backup
 		move, _ := action.(model.Transition)
 		return move.Phase == model.MajorPreparing
 	})
@@ -348,8 +349,8 @@ func urgent(d model.Decision) (actions []any) {
 	return actions
 }
 
-// healBackups ends the repository's faults. The gate before upgrades goes too, because the version
-// that is running may be too broken to be backed up.
+// healBackups ends the repository outages. It also stops requiring a recent backup before an
+// upgrade, because the running version may be too broken to be backed up.
 func (w *world) healBackups() {
 	w.first.down, w.second.down = time.Time{}, time.Time{}
 	if w.doc.Backups != nil {
@@ -360,7 +361,7 @@ func (w *world) healBackups() {
 	}
 }
 
-// rescueRestore does what the manual tells the operator to do if a restore has lost its node.
+// rescueRestore simulates an operator who follows the manual after a node fails during a restore.
 func (w *world) rescueRestore() {
 	r, primary := w.state.Restore, w.byID(w.state.Primary.Node)
 	if r == nil || primary == nil {
@@ -386,8 +387,9 @@ func (w *world) rescueRestore() {
 	}
 }
 
-// moveAbandonedBootstrapAway removes the database that a bootstrap left on n when a pause ended it.
-// Ferryman has to ask, because the operator may have written to it during the pause.
+// moveAbandonedBootstrapAway removes n's database if a pause has interrupted a bootstrap from a
+// backup. Ferryman leaves this to the operator, who may have written to the database during the
+// pause.
 func (w *world) moveAbandonedBootstrapAway(n *simNode) {
 	if r := w.state.Restore; r != nil && r.Bootstrap && strings.Contains(r.Reason, "paused") && len(n.running) == 0 {
 		n.stopDB()

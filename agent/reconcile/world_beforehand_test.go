@@ -46,7 +46,8 @@ func (w *world) lastSeenPosition(id model.NodeID) *model.Place {
 	return &model.Place{History: svc.Instance.History, Position: svc.Instance.Position}
 }
 
-// forge makes each verify appear to have checked the position of its fence.
+// forge falsifies the outcomes of verify steps, so that each claims to have checked the position
+// that the preceding fence step returned.
 func (w *world) forge(outcomes []model.Outcome) {
 	for i, o := range outcomes {
 		st, _ := w.state.Step(o.Step)

@@ -7,7 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// This file decides which rollbacks, halts and quarantines of the databases' rollout are excused.
+// This file decides whether an injected fault justifies a rollback, halt or quarantine in a
+// database rollout.
 
 // noteTrouble records that a fault affects n now.
 func (w *world) noteTrouble(n *simNode) { n.troubled = w.now }
@@ -37,7 +38,7 @@ func (w *world) checkBlame(before model.State, t model.Transition) {
 		return
 	}
 	if w.plant == neverEnds {
-		return // it tests the operator's check of a halt, which comes later
+		return // this planted bug must be caught later, by answerHalt
 	}
 	w.counts["good releases blamed"]++
 	excuses := func(n *simNode) bool {
@@ -48,7 +49,7 @@ func (w *world) checkBlame(before model.State, t model.Transition) {
 	}
 }
 
-// noteUpdates records since when each node has had the current rollout's version or a node update.
+// noteUpdates records, for each node, when the current rollout began to update its database.
 func (w *world) noteUpdates(before model.State) {
 	r := w.state.Rollout
 	if r == nil {

@@ -152,7 +152,7 @@ func (w *world) buggyPlan(s model.State, v model.View, now time.Time) (d model.D
 		})
 	case w.plant == restartsLinked && s.Major.In(model.MajorFinishing):
 		forgetful := *s.Major
-		forgetful.Fenced, s.Major, w.state.Major = time.Time{}, &forgetful, &forgetful // nor does Apply
+		forgetful.Fenced, s.Major, w.state.Major = time.Time{}, &forgetful, &forgetful // hides the fence from Apply too
 	case w.plant == anyOrder:
 		v = changedService(v, func(s *model.ServiceStatus) { s.Traits.Tiers = nil })
 	case w.plant == wholeGroup:
@@ -323,8 +323,8 @@ func (w *world) replaceEarly() {
 	w.notePrimaryChange(before)
 }
 
-// maxUnavailable is what the user was promised. Lowering it cannot undo stops that are already
-// committed, so a lower limit applies from the next stop.
+// maxUnavailable returns the limit on stopped nodes that the checks enforce. Lowering the setting
+// cannot undo stops that are already committed, so a lower limit applies only from the next stop.
 func (w *world) maxUnavailable() int {
 	if w.plant == largerBudget {
 		return model.DefaultMaxUnavailable

@@ -72,7 +72,7 @@ func (w *world) check() {
 	w.checkGroups()
 }
 
-// missing returns the writes of all that are not in log. Both are sorted.
+// missing returns the write IDs that are in the slice all but not in log. Both must be sorted.
 func missing(all, log []int) (lost []int) {
 	i := 0
 	for _, id := range all {
@@ -95,7 +95,7 @@ func (w *world) endFaults() {
 	w.healRoles()
 	w.healMajors()
 	if w.doc.NodeSettings != nil {
-		w.setSettings(nil) // the only node with the data may be one that is never promoted
+		w.setSettings(nil) // neverPromote may be set on the only node with the data
 	}
 	for _, n := range w.nodes {
 		n.cut = false
@@ -114,7 +114,7 @@ func (w *world) endFaults() {
 	w.liftDesiredReleases()
 	w.settle()
 	w.undoesOnce = false              // it would quarantine the desired release again
-	if len(w.state.Quarantined) > 0 { // the last fault may have been blamed on a release only since
+	if len(w.state.Quarantined) > 0 { // the last fault may have caused a quarantine during settle
 		w.liftDesiredReleases()
 		w.settle()
 	}

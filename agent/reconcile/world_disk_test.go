@@ -15,9 +15,9 @@ type diskModel struct {
 	disks   bool
 	resyncs bool // a diverged replica does a full resync by itself
 	fate    *rand.Rand
-	damaged map[int]bool      // the writes of which a fault has destroyed a copy
+	damaged map[int]bool      // writes that a fault has destroyed on at least one node
 	once    []int             // every write that was ever acknowledged
-	gone    []*discardedWrite // those that a resynchronization discarded
+	gone    []*discardedWrite // the writes that replicas discarded in a full resync
 	missed  map[string]int    // by node name, the write count at its latest data-loss event
 }
 
@@ -64,8 +64,8 @@ func (n *simNode) save() {
 	d.saved = savedData{d.initialised, slices.Clone(d.log), d.history, d.past}
 }
 
-// loseUnsaved may make a crashing database lose its unsaved writes. The last copy is never lost
-// entirely, because no cluster survives that.
+// loseUnsaved may make a crashing database lose its unsaved writes. It never wipes the only node
+// that has the data, because no cluster could survive that.
 func (w *world) loseUnsaved(n *simNode) {
 	d := &n.db
 	if !w.disks || !d.running || !d.initialised || w.fate.IntN(3) == 0 {
@@ -184,7 +184,8 @@ func (w *world) blackoutExceptReplica() {
 	}
 }
 
-// healDisks frees space on all disks, except sometimes on that of a primary that can be replaced.
+// healDisks frees space on all disks. The primary's disk is left full if automatic failover can
+// replace that primary.
 func (w *world) healDisks() {
 	l := w.state.Primary.Lease
 	for _, n := range w.nodes {
@@ -314,7 +315,8 @@ func (w *world) noteLossEvent(e model.Event) {
 	}
 }
 
-// checkLossesReported checks that an event has reported each loss that the leader could see.
+// checkLossesReported checks that an event has reported each data loss that was visible to the
+// leader.
 func (w *world) checkLossesReported() {
 	for _, g := range w.gone {
 		if g.heard && w.missed[g.node.name] < g.first {

@@ -69,7 +69,8 @@ func (w *world) inflict(n *simNode, d defect) {
 	}
 }
 
-// breakReplica expects a streaming replica or, where repair is impossible, the true diagnosis.
+// breakReplica gives replica n a random defect. Ferryman must repair the replica or, if that is
+// impossible, report the correct cause.
 func (w *world) breakReplica(n *simNode) {
 	defects := []defect{stuckReceiver, corruptLog, corruptData, badDisk, badConfig, firewalled, handPromoted}
 	d, epoch := defects[w.dice.IntN(len(defects))], w.state.Primary.Epoch
@@ -104,7 +105,8 @@ func (w *world) breakPrimary(n *simNode) {
 	w.awaitSuccessor(n)
 }
 
-// loseBesideRestricted crashes the primary's host while a replica that is never promoted is ahead.
+// loseBesideRestricted powers off the primary's host while a replica with neverPromote set is ahead
+// of the other replicas.
 func (w *world) loseBesideRestricted(primary, ahead *simNode) {
 	w.setSettings(map[string]model.NodeSettings{
 		ahead.name: {NeverPromote: true, NeverSynchronous: w.dice.IntN(2) == 0},
@@ -122,9 +124,9 @@ func (w *world) loseBesideRestricted(primary, ahead *simNode) {
 	primary.wakes = w.now
 }
 
-// revertBesideStale boots a stale replica and an old snapshot of the primary, while the only node
-// with the later writes is down. Those are old enough for the cluster to know of them, so their
-// loss is not excused.
+// revertBesideStale reverts the primary to an old snapshot and boots it with a stale replica, while
+// the only node with the later writes stays down. The cluster has had time to record those writes,
+// so losing them is a violation.
 func (w *world) revertBesideStale(primary, stale, current *simNode) {
 	w.counts["primaries reverted to a snapshot"]++
 	stale.db.stalled = true

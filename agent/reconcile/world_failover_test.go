@@ -27,7 +27,7 @@ type failoverModel struct {
 	judged    model.ServiceStatus // the primary's status at the last decision
 	yielded   bool                // a failover was followed by a corrective switchover
 	slow      time.Time           // lease grants are slow until this time
-	seen      time.Duration       // the time of the last grant that the leader knew when it proposed a failover
+	seen      time.Duration       // when the last lease was granted, as the leader knew on proposing a failover
 	quiet     bool                // the only disturbance is a restart of the agents
 	before    map[*simNode]model.Result
 }
@@ -77,7 +77,7 @@ func (w *world) awaitsLease(n *simNode, st model.Step) bool {
 	return l != nil && l.Enforced && (!w.holds(n, st.Args.Epoch) || n.guard.fenced == st.Args.Epoch && w.plant != writableAfterFence)
 }
 
-// noteBypass counts a step that may make a database writable and did not wait for the lease.
+// noteBypass counts a promote or unfence step that ran without waiting for the lease.
 func (w *world) noteBypass(n *simNode, st model.Step) {
 	l := n.knows.Primary.Lease
 	if (st.Op == model.OpPromote || st.Op == model.OpUnfence) && (l == nil || !l.Enforced) {
@@ -148,9 +148,10 @@ func (w *world) checkFailoverCause() {
 	}
 }
 
-// checkFailoverLoss checks I2 for a failover. Unless an operator names a node, it must choose the
-// best reachable copy. Without consent, it may lose no synchronously acknowledged write, and
-// otherwise at most maxLagBytes of the writes that the leader saw.
+// checkFailoverLoss checks invariant I2 for a failover. Unless an operator names a node, the most
+// advanced reachable node must be chosen. Without an operator's consent, the failover may lose no
+// write under synchronous replication, and otherwise at most maxLagBytes of the writes that the
+// leader saw.
 func (w *world) checkFailoverLoss(before model.State) {
 	f, p := before.Failover, before.Primary
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
@@ -165,7 +166,7 @@ func (w *world) checkFailoverLoss(before model.State) {
 	w.counts["writes lost"] += len(lost)
 	w.log("%s replaces %s without %d acknowledged writes", to.name, from.name, len(lost))
 	if !consent && w.disks && (!to.alive || !to.db.running) {
-		return // it failed after it answered; checkWritable checks whoever accepts writes next
+		return // the chosen node has since failed; checkWritable checks the next primary
 	}
 	restored := before.Restore.Open() && w.state.Restore.Phase != before.Restore.Phase
 	if f.To == "" && !restored {
@@ -206,8 +207,8 @@ func (w *world) checkFailoverLoss(before model.State) {
 	}
 }
 
-// checkLag checks that the new primary is within maxLagBytes of where the leader saw the old one.
-// This holds even if the old primary has since lost those writes.
+// checkLag checks that the new primary is within maxLagBytes of the old primary's last observed
+// position. The limit applies even if the old primary has since lost those writes.
 func (w *world) checkLag(to *simNode, history string) {
 	seen, limit := w.judged.Instance, w.state.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 	if lag := int(seen.Position) - len(to.db.log); seen.History == history && lag > int(limit) {

@@ -97,7 +97,8 @@ func (w *world) layOut() {
 	}
 }
 
-// place gives a new host the layout that has the fewest staying hosts.
+// place assigns a new host to the layout with the fewest hosts, not counting those that are
+// leaving.
 func (w *world) place(n *simNode) {
 	if w.kind == kindRoles {
 		w.offerRoles(n)
@@ -204,7 +205,7 @@ func (w *world) heartbeat() {
 		}
 		up = 0
 	}
-	together := up == 0 && len(waiting) == len(w.groups()) // all groups are there again
+	together := up == 0 && len(waiting) == len(w.groups()) // every group has a service waiting to start
 	for _, n := range w.nodes {
 		for _, p := range n.procs {
 			if !p.running || p.started || n.cut || w.now.Before(p.ready) {
@@ -340,7 +341,8 @@ func (w *world) effectOn(n *simNode, st model.Step) (res model.Result, fail stri
 // because its host was released before it could join. Ferryman knows only its members. The operator
 // removes a node that duplicates another, so that a host is created for the empty position.
 func (w *world) fixLayout() {
-	// Groups stay unknown while a broken release keeps the first tier down.
+	// While a broken release keeps the first tier down, Ferryman cannot learn the groups, so the
+	// operator removes the destroyed node by hand.
 	for _, x := range w.decision.Waits {
 		if n := w.byID(x.Node); x.Code == "swap" && n != nil && n.gone && w.crashesRepeatedly() {
 			w.ask(model.Request{Kind: model.RequestLeave, Node: n.name, By: "an operator"})

@@ -29,7 +29,7 @@ type healthState struct {
 	refusesLogin time.Time // when logins succeed again
 	began        string    // the history that it last wrote as the primary
 	syncOf       []string
-	syncCount    int // counts only with preferred durability
+	syncCount    int // synchronous replicas; used only with preferred durability
 	upkeep       []model.Upkeep
 	standby      bool // it is configured to replicate from the other site
 	cascades     bool // it replicates from a replica
@@ -119,7 +119,8 @@ func (w *world) beginHistory(n *simNode, epoch uint64) {
 }
 
 // checkFailoverStart checks a decision to fail over from a primary that still holds its lease.
-// There must be a candidate, and neither a refused login nor a slow promotion may be the cause.
+// Another node must be promotable, and the primary must not be replaced merely because it refuses a
+// login or its promotion is slow.
 func (w *world) checkFailoverStart(d model.Decision, outcomes []model.Outcome) {
 	p := w.state.Primary
 	i := slices.IndexFunc(d.Moves, func(t model.Transition) bool { return t.Kind == model.MoveBeginFailover })

@@ -20,7 +20,7 @@ type incident struct {
 type incidentType struct {
 	name    string
 	rate    int              // per 10,000 turns
-	scale   func(*world) int // the percentage of rate that a world has
+	scale   func(*world) int // returns the percentage of rate that applies in a world
 	hasNode bool
 	apply   func(*world, *simNode)
 }
@@ -42,7 +42,8 @@ func onlyIf(has func(*world) bool) func(*world) int {
 	}
 }
 
-// everywhere scales an incident's rate for the shorter turns of a world with automatic failover.
+// everywhere is the scale of an incident that can occur in every world. It returns a lower
+// percentage for a world with automatic failover, whose turns are shorter and so more numerous.
 func everywhere(w *world) int {
 	if w.auto {
 		return 32
@@ -134,7 +135,8 @@ func versionChanges(rate int, versions ...string) (types []incidentType) {
 	return types
 }
 
-// requests skip the checks of the command line, which the planner must repeat anyway.
+// requests returns an incident type for each kind of operator request. The requests bypass the
+// command line's validation, because the planner must not rely on it.
 func requests(rate int, scale func(*world) int, hasNode bool, kinds ...model.RequestKind) (types []incidentType) {
 	for _, kind := range kinds {
 		types = append(types, incidentType{"request-" + string(kind), rate, scale, hasNode, func(w *world, n *simNode) {
@@ -171,8 +173,8 @@ func (w *world) drawIncidents() {
 	}
 }
 
-// injectIncidents applies the incidents of the current turn. They draw from their own generators,
-// so a replay of the list has the same timing as the run that produced it.
+// injectIncidents applies the incidents of the current turn. Each incident uses its own random
+// generator, so replaying a list of incidents reproduces the timing of the original run.
 func (w *world) injectIncidents() {
 	defer func(timing *rand.Rand) { w.rng = timing }(w.rng)
 	if w.rng = w.chaos; w.chaos != nil {

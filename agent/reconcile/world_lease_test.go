@@ -31,7 +31,7 @@ type leaseState struct {
 	timer int // the number of the holder's next iteration
 
 	bypassed int // promotions and unfences that ran without the lease
-	covered  int // how many of those had ended when the guard was last armed
+	covered  int // how many such steps had finished when the guard was last armed
 
 	guard guardState
 }
@@ -57,7 +57,7 @@ type guardState struct {
 	epoch    uint64
 	deadline time.Duration // zero: none
 	out      bool          // suspended, or killed and not yet replaced by its standby
-	fenced   uint64        // the epoch that it fenced in place, until it is armed again
+	fenced   uint64        // the epoch whose database it made read-only; cleared when rearmed
 }
 
 // clock returns the host's clock, which also runs during a suspension.
@@ -289,8 +289,8 @@ func (w *world) fenceInPlace(n *simNode) {
 	n.guard.deadline = 0
 }
 
-// maxKillTime is the longest duration of a kill. Together with the takeover of a standby guard, it
-// fits into the allowance of the shortest lease.
+// maxKillTime is the longest time that killing a database takes. A kill plus a standby guard's
+// takeover must fit into the safety margin of the shortest lease.
 const maxKillTime = 40 * time.Millisecond
 
 // guardFails disables the guard for a while. The agent must keep running, because the safety proof

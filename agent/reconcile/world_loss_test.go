@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-// This file decides which losses of acknowledged writes are excused (invariant I2).
+// This file decides which losses of acknowledged writes are acceptable under invariant I2.
 
 // noteDestroyed records that a fault has destroyed one copy of some writes.
 func (w *world) noteDestroyed(writes []int) {
@@ -34,11 +34,13 @@ func (w *world) checkWritable(n *simNode, st model.Step) {
 	}
 }
 
-// excuseLoss gives up the acknowledged writes that the new primary to lacks. That is a violation if
-// a member other than the failed primary could have reported them when the decision was made.
+// excuseLoss stops expecting the acknowledged writes that are missing on the new primary, to. It
+// reports a violation if, at the time of the decision, the leader could have seen those writes on a
+// member other than the failed primary.
 //
-// With required durability an unreachable holder is no excuse, unless a fault has destroyed one of
-// the write's copies: a node that has silently lost a write looks like one that never received it.
+// With required durability, the loss is a violation even if the member with the writes was
+// unreachable. The exception is a write that a fault has destroyed on some node, because that node
+// then looks as if it had never received the write.
 func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []model.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	if len(lost) == 0 {
@@ -60,8 +62,9 @@ func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []mo
 	w.acked = missing(w.acked, lost)
 }
 
-// checkBestCopy checks that no member other than the failed primary could have reported
-// acknowledged writes that to lacks, when the decision was made.
+// checkBestCopy reports a violation if the new primary, to, lacks acknowledged writes that the
+// leader could have seen on another member at the time of the decision. The failed primary does not
+// count.
 func (w *world) checkBestCopy(to, failed *simNode, decided time.Time, ruledOut []model.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	for _, o := range w.nodes {

@@ -11,8 +11,8 @@ import (
 	"ferryman/model"
 )
 
-// withMajor is added to a seed of kindStops from firstWithRequests or firstWithBackups on. The
-// versions of that world have major numbers. Try them with -world.kind major.
+// withMajor is an offset that selects worlds with major upgrades. It is added to a kindStops seed
+// at or above firstWithRequests or firstWithBackups. Run such worlds with -world.kind major.
 const withMajor = kinds / 8
 
 var majors = []int{15, 17, 18}
@@ -22,8 +22,8 @@ type majorModel struct {
 	hasMajors   bool
 	line        int  // the major version of the desired state
 	preferred   bool // durability is preferred
-	unpublished bool // the new version has a change that its reserve cannot receive
-	undoesOnce  bool // once faults have ended, the operator undoes an upgrade before releasing one
+	unpublished bool // the new primary has a change that cannot be replicated to the reserve
+	undoesOnce  bool // after the faults, the operator undoes one upgrade before keeping one
 }
 
 // fileStage is how far a database's files have come in a major upgrade.
@@ -37,7 +37,8 @@ const (
 	filesOfReserve
 )
 
-// conversion is what a major upgrade keeps beside a database.
+// conversion is the state of one database in a major upgrade. In such an upgrade, one replica, the
+// reserve, stays on the old version so that the upgrade can be undone.
 type conversion struct {
 	stage     fileStage
 	converted string // the history of the converted files, which a primary also serves
@@ -120,8 +121,9 @@ func (w *world) isCritical() bool {
 	return m.In(model.MajorPreparing, model.MajorChecking) || m.BlocksWrites() || m.Holds(w.state.Primary.Node)
 }
 
-// possibleIncidents returns the types from which the current turn draws. A major upgrade needs a
-// healthy cluster to begin, so its world is calmer at other times.
+// possibleIncidents returns the incident types that can occur in the current turn. A world with
+// major upgrades has fewer faults outside an upgrade's critical phases, because an upgrade begins
+// only in a healthy cluster.
 func (w *world) possibleIncidents() []incidentType {
 	switch {
 	case !w.hasMajors:
@@ -203,7 +205,8 @@ func (w *world) runReserve() {
 	}
 }
 
-// majorNeeds lists the stages that allow an operation, if not all do.
+// majorNeeds maps each operation to the file stages in which it may run. An operation that is not
+// listed may run in any stage.
 var majorNeeds = map[model.Op][]fileStage{
 	model.OpMajorPrepare:  {filesUntouched, filesPrepared},
 	model.OpMajorHalt:     {filesPrepared, filesHalted},
@@ -341,8 +344,9 @@ func (w *world) reserveEffect(n, from *simNode, st model.Step) (res model.Result
 	return res, ""
 }
 
-// refuseForMajor returns why the engine refuses an ordinary step, or "". A step that the leader has
-// closed may still run, but an open one must not have been planned.
+// refuseForMajor returns why the engine refuses an ordinary step because of a major upgrade, or "".
+// Refusing an open step is a violation, because the planner should not have proposed it. A step
+// that the leader has already closed may still arrive.
 func (w *world) refuseForMajor(n *simNode, st model.Step) (fail string) {
 	d, from := &n.db, w.byAddress(st.Args.From)
 	opens := []model.Op{model.OpStart, model.OpPromote, model.OpUnfence, model.OpFollow, model.OpClone}
@@ -403,8 +407,8 @@ func (w *world) noteMajor(before model.State) {
 	}
 }
 
-// runsBadVersion reports whether a node of a world with major upgrades has a version that does not
-// work. Unlike a rollout, such an upgrade can give it to all nodes.
+// runsBadVersion reports whether a member has a broken version selected, in a world with major
+// upgrades. Unlike a rollout, a major upgrade can install a broken version on all nodes.
 func (w *world) runsBadVersion() bool {
 	return w.hasMajors && slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 		_, member := w.state.Members[n.id]
@@ -412,8 +416,8 @@ func (w *world) runsBadVersion() bool {
 	})
 }
 
-// healMajors withdraws a demotion that is being refused, and a promotion that would hold up the
-// rollout of a working version.
+// healMajors withdraws two requests from the desired state: a demotion to a standby cluster that
+// keeps being refused, and a promotion that would delay the rollout of a working version.
 func (w *world) healMajors() {
 	switch standby := w.doc.Standby; {
 	case !w.hasMajors || standby == nil || w.state.Accepted == nil:
@@ -445,7 +449,7 @@ func (w *world) answerMajorWait(x model.Wait) bool {
 	return false
 }
 
-// majorUnsettled returns what is left of a major upgrade, or "".
+// majorUnsettled describes the unfinished work of a major upgrade, or returns "".
 func (w *world) majorUnsettled() string {
 	if m := w.state.Major; m.Open() || m != nil && len(m.Nodes) > 0 {
 		return fmt.Sprintf("the major upgrade is %s, with the stages %v", m.Phase, m.Nodes)

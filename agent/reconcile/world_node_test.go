@@ -27,14 +27,14 @@ type simNode struct {
 	destroyed bool      // gone because of a fault
 	exiting   bool      // down because of Ferryman
 	restarts  uint64    // restart generation of the running agent
-	pending   uint64    // what the next start of the agent reports
+	pending   uint64    // restart generation that the agent reports after its next start
 
 	staged  []string
 	journal map[uint64]model.Outcome
 	running map[string]*runningStep // by service lane
-	runs    map[uint64]int          // effects of each step
+	runs    map[uint64]int          // how often each step has taken effect, by ID
 	db      database
-	polls   int // good polls under the present leader
+	polls   int // consecutive successful status polls by the current leader
 	leaseState
 	agentReleases
 	hostServices

@@ -60,7 +60,8 @@ func (w *world) answerWaits() {
 			w.answerHalt()
 			return
 		case x.Code == "bake" && w.primary() != nil && w.bad[w.primary().db.selected.Version] != "":
-			// No canary can prove itself without a primary, so only an operator can vouch for it.
+			// Without a working primary the canary cannot replicate, so its bake never finishes
+			// unless an operator continues the rollout.
 			if !w.state.Rollout.Part(model.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
 				w.request(model.Request{Kind: model.RequestContinue})
 			}
@@ -79,8 +80,9 @@ func (w *world) answerWaits() {
 	}
 }
 
-// answerHalt retries a halted rollout. The faults can explain two halts of a part: one of the
-// rollout or rollback that they hit, and one for the quarantine that resulted from it.
+// answerHalt resumes a halted rollout. Injected faults can explain at most two halts of each
+// rollout part: one when they hit the rollout or rollback, and one for the resulting quarantine. A
+// third halt is a violation.
 func (w *world) answerHalt() {
 	for _, part := range model.Parts {
 		pp := w.state.Rollout.Part(part)
@@ -132,12 +134,12 @@ func (w *world) answerFailoverWait() {
 	w.request(r)
 }
 
-// mayNeedConsent reports whether data were destroyed, cannot be started, or have diverged through
-// an earlier loss or a promotion whose outcome was lost. Otherwise a failover can find the node
-// that has every write.
+// mayNeedConsent reports whether a failover may legitimately need an operator to accept data loss.
+// That is so if data were destroyed, cannot be started, or have diverged through an earlier loss or
+// an unrecorded promotion. Otherwise a failover can find the node that has every write.
 func (w *world) mayNeedConsent() bool {
 	p, givenUp := w.primary(), missing(w.once, w.acked)
-	// Apply cannot accept more in an older format than the agents that defined it.
+	// In an older state format, Apply must refuse whatever older agents would refuse.
 	refusedByOldAgents := w.state.Format < model.FormatOperations && p.db.history != w.state.Primary.History
 	return len(w.damaged) > 0 || refusedByOldAgents || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
 		slices.ContainsFunc(w.nodes, func(n *simNode) bool {

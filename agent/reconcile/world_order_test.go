@@ -18,7 +18,7 @@ func (w *world) recheckStop(n *simNode, r *runningStep) {
 	}
 }
 
-// stopService runs a stop, and checks that it leaves the service's group a member.
+// stopService runs a stop step, and checks that the service's group still has a started member.
 func (w *world) stopService(n *simNode, p *process, st model.Step) {
 	was := p.started
 	p.ends()

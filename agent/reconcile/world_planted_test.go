@@ -237,7 +237,8 @@ func (w *world) isolatePrimaryWithLeader() {
 	}
 }
 
-// isolateAfterSlowGrant also hangs the database, so that the guard acts only at its deadline.
+// isolateAfterSlowGrant partitions the primary after a delayed lease grant. It also hangs the
+// database, so that the guard cannot fence it early and must kill it at the deadline.
 func (w *world) isolateAfterSlowGrant() {
 	n := w.primary()
 	w.slow = w.now.Add(time.Hour)
@@ -344,7 +345,8 @@ func (w *world) upgradeBesideLostReplica() {
 	w.publish()
 }
 
-// failOverDuringExclusion loses the primary before it has stopped counting a restricted replica.
+// failOverDuringExclusion sets neverSynchronous on a replica, and powers off the primary while it
+// still counts that replica as synchronous.
 func (w *world) failOverDuringExclusion() {
 	n, replicas := w.primary(), w.replicas()
 	w.setSettings(map[string]model.NodeSettings{replicas[0].name: {NeverPromote: true, NeverSynchronous: true}})

@@ -33,7 +33,7 @@ func (w *world) majority(n *simNode) bool {
 	return reached >= total/2+1
 }
 
-// electAmong is elect for a network with partial partitions.
+// electAmong is like elect, but handles partitions that cut only some links.
 func (w *world) electAmong() {
 	if l := w.leader; l != nil && l.up() && w.raft[l.id] == model.Voter && w.majority(l) {
 		return
@@ -203,7 +203,7 @@ func (w *world) propose(cmd state.Command) {
 		if w.majority(l) {
 			w.commit(cmd)
 			for _, r := range asks {
-				if !r.Dead || w.primary() != nil && w.isDead(w.primary()) { // drop a declaration of death that is no longer true
+				if !r.Dead || w.primary() != nil && w.isDead(w.primary()) { // drop --primary-is-dead if the primary has recovered
 					w.ask(r)
 				}
 			}

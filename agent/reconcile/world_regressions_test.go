@@ -23,8 +23,9 @@ type regression struct {
 	incidents []incident
 }
 
-// run replays r. Timing 0 is that of the original run; others vary the durations of steps and
-// messages, so that r still comes near its fault after the planner has changed.
+// run replays r. Timing 0 reproduces the original run. Other values vary the durations of steps and
+// messages, so that r can still trigger its bug after changes to the planner have shifted the
+// timing.
 func (r regression) run(timing uint64, verbose bool) (*world, error) {
 	w := newWorld(r.seed)
 	w.chaos, w.incidents, w.faultyTurns, w.timing, w.verbose = nil, r.incidents, r.turns, timing, verbose

@@ -6,8 +6,8 @@ import (
 	"ferryman/model"
 )
 
-// firstWithRequests is the seed, within each kind, from which every world has node requests,
-// scheduled switchovers, pauses and upkeep. Below it, every third world has them.
+// firstWithRequests is the lowest seed, within each kind of world, from which every world has node
+// requests, scheduled switchovers, pauses and upkeep. Of the lower seeds, every third has them.
 const firstWithRequests = kinds / 2
 
 func (w *world) scheduleSwitchover(n *simNode) {

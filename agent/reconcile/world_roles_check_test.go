@@ -115,7 +115,7 @@ func (w *world) noteTopology(before model.State) {
 	}
 }
 
-// checkWrites checks the first line of `ferryman status`.
+// checkWrites checks that `ferryman status` reports the availability of writes correctly.
 func (w *world) checkWrites() {
 	writable := false
 	w.each(tierSQL, func(_ *simNode, p *process) { writable = writable || p.started })
@@ -138,9 +138,9 @@ func (w *world) healRoles() {
 	}
 }
 
-// fixHosts is the operator who does what the waits ask for when the hosts offer the wrong roles: it
-// removes an unused host, so that another is created, or adds one. It also rebuilds a service that
-// repair has given up.
+// fixHosts simulates an operator who follows the planner's advice when the hosts offer the wrong
+// roles: the operator adds a host, or removes an unused one so that another is created. The
+// operator also reinitializes a service that automatic repair has given up on.
 func (w *world) fixHosts() {
 	for _, x := range w.decision.Waits {
 		if x.Code == "only-service" && w.doc.Database.Roles[tierManagement].Count == 1 {
@@ -177,7 +177,7 @@ func (w *world) fixHosts() {
 	w.publish()
 }
 
-// unsettledRoles says how the database differs from the desired state.
+// unsettledRoles returns how the services differ from the desired state, or "".
 func (w *world) unsettledRoles(reverted bool) string {
 	t, want := w.state.Topology, w.doc.Database.Target()
 	if w.state.Accepted.Document.Generation != w.doc.Generation {

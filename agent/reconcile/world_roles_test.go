@@ -16,8 +16,8 @@ import (
 // roleModel is the state of a world with roles.
 type roleModel struct {
 	roles []model.RoleTraits
-	// dedicated makes new hosts offer only the requested roles, and cautious makes the engine
-	// report blockers. Without those, the planner alone must keep the database up.
+	// dedicated makes new hosts offer only the requested roles. cautious makes the engine report
+	// reasons not to stop a service; if it is false, the planner alone must keep the database up.
 	dedicated, cautious bool
 	zones               int
 	promised            [][]string // the roles of the hosts that are being created
@@ -41,7 +41,7 @@ type roleMember struct {
 	boot      *model.Topology // as of its start
 	hasData   bool
 	damaged   bool
-	recovered time.Duration // how much of its start is behind it
+	recovered time.Duration // the time that its start has run so far
 	recovery  time.Duration
 	advanced  time.Time
 }
@@ -208,7 +208,7 @@ func (w *world) runRoles(step time.Duration) {
 // startData advances the data services that are starting.
 func (w *world) startData(step time.Duration) {
 	var starting []*process
-	complete := map[string]bool{} // the groups whose data a starting service has
+	complete := map[string]bool{} // the groups for which a starting service has the data
 	w.each(tierData, func(n *simNode, p *process) {
 		known, _ := w.config.topology.ByID(p.placement.ID)
 		if p.started || n.cut || !w.managed() || known.Address != p.placement.Address {
@@ -255,7 +255,7 @@ func (w *world) startData(step time.Duration) {
 	}
 }
 
-// needs compares a running process with the topology that its node knows.
+// needs returns the action, if any, that a running process needs to match its node's topology.
 func (w *world) needs(n *simNode, p *process) model.ConfigAction {
 	moved := func(role string, since *model.Topology) bool {
 		return slices.ContainsFunc(n.topology.OfRole(role), func(now model.Placement) bool {
@@ -292,8 +292,8 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 	return why
 }
 
-// restartsWith reports whether the user has allowed p to stop although the data service o is down:
-// a rollout has stopped o in another group, and o is not starting yet.
+// restartsWith reports whether maxUnavailable allows p to stop while data service o is down. It
+// does if a rollout has stopped o, o is in another group, and o is not starting yet.
 func (w *world) restartsWith(p *process, o model.Placement) bool {
 	return w.maxUnavailable() > 1 && o.Group != p.placement.Group && !w.byID(o.Node).proc(tierData).running &&
 		w.state.Rollout.Open() && w.state.Rollout.Passages[o.Node].Service == o.Slot
@@ -365,8 +365,8 @@ func (w *world) load(n *simNode, p *process) {
 	}
 }
 
-// distributed returns the configuration that a starting data service gets. Parameters that only a
-// stopped management service had loaded are not available.
+// distributed returns the configuration that a starting data service receives. Its parameters come
+// from a running management service, even if a stopped one had loaded newer ones.
 func (w *world) distributed() roleConfig {
 	config, available := w.config, false
 	w.each(tierManagement, func(_ *simNode, p *process) {

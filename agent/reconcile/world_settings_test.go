@@ -24,7 +24,7 @@ func (w *world) chooseSettings(seed uint64) {
 	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
 	w.ruledOutAt = map[uint64][]model.NodeID{}
 	if w.dice.IntN(4) == 0 && !w.hasMajors {
-		w.format = 1 + w.dice.Uint32N(3) // a constant, so that regressions keep their worlds
+		w.format = 1 + w.dice.Uint32N(3) // a fixed bound, so that a new format does not change what a seed selects
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
 	}
 	if w.kind == kindRoles {
@@ -46,8 +46,8 @@ func (w *world) roll(limit time.Duration) time.Duration {
 	return time.Duration(w.dice.Int64N(int64(limit)))
 }
 
-// formatOf returns the newest format that a node's agent knows. Each of the first nodes knows one
-// more than the one before.
+// formatOf returns the newest state format that n's agent supports. Until the agents are upgraded,
+// each node supports one format more than the previous node, up to the current format.
 func (w *world) formatOf(n *simNode) uint32 {
 	if !w.now.Before(w.upgradeAt) {
 		return state.Format
@@ -81,8 +81,9 @@ func (w *world) confirms(primary, replica *simNode) bool {
 	return !w.namedSync || slices.Contains(primary.db.syncOf, replica.address())
 }
 
-// ruledOut returns the asynchronous members that are never promoted. Writes that reached only them
-// may be lost, as may those that reached only a member that a restore has superseded.
+// ruledOut returns the members whose writes a failover may ignore: asynchronous replicas that are
+// never promoted, and members whose data a restore has superseded. A write that reached only those
+// members may be lost.
 func ruledOut(s model.State) (ids []model.NodeID) {
 	for id := range s.Members {
 		asynchronous := s.Required() == 0 || !slices.Contains(s.Holders(), id)
@@ -93,9 +94,9 @@ func ruledOut(s model.State) (ids []model.NodeID) {
 	return ids
 }
 
-// recordRuledOut records which members the steps just committed may ignore. A running promotion
-// cannot be cancelled, so it is judged by the settings at its commit. The state before the commit
-// counts too, because committing a promotion widens the synchronous set.
+// recordRuledOut stores the result of ruledOut for each step just committed. A running promotion
+// cannot be cancelled, so it is checked against the settings at its commit. Members ruled out just
+// before the commit are included, because committing a promotion widens the synchronous set.
 func (w *world) recordRuledOut(before model.State) {
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
 		w.ruledOutAt[id], w.decidedAt[id] = append(ruledOut(before), ruledOut(w.state)...), w.decided

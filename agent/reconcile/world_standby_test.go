@@ -26,7 +26,8 @@ func (w *world) promoteCluster() {
 	}
 }
 
-// noteStandby follows a demotion or promotion, and checks that a standby accepts no writes.
+// noteStandby updates the model when the cluster is demoted to a standby or promoted, and checks
+// that a standby cluster accepts no writes.
 func (w *world) noteStandby(before model.State) {
 	switch standby := w.state.Standby; {
 	case standby != nil && before.Standby == nil:

@@ -6,8 +6,8 @@ import (
 	"ferryman/model"
 )
 
-// worksWhenStopped reports whether an engine that can read its stopped data supports st without a
-// process.
+// worksWhenStopped reports whether st can run while the database is stopped, in an engine that can
+// read a stopped database's files.
 func worksWhenStopped(st model.Step) bool {
 	return st.Op == model.OpFence || st.Op == model.OpUnfence || st.Op == model.OpPreflight && st.Args.Alone
 }
@@ -26,7 +26,7 @@ func (w *world) fenceStops(n *simNode, st model.Step) (res model.Result, fail st
 	d := &n.db
 	d.fenced = max(st.Args.Epoch, d.fenced)
 	if d.running {
-		// A primary that rejects writes is fenced even if the budget is used up.
+		// A primary that rejects writes may be fenced even if maxUnavailable is already reached.
 		exempt := d.refuses && slices.ContainsFunc(w.nodes, func(o *simNode) bool { return o.db.stopped && !o.db.running })
 		served := d.streaming || d.writable && !exempt
 		d.stopped = d.stopped || st.Rule != model.RuleRestore && served // it is down because of Ferryman
@@ -61,6 +61,6 @@ func (w *world) finishShutdown(n *simNode) {
 	n.save()
 	n.stopDB()
 	if n.guard.fenced > 0 {
-		n.guard.deadline = 0 // the guard began it, and has nothing left to kill
+		n.guard.deadline = 0 // the guard began this shutdown, and has nothing left to kill
 	}
 }

@@ -51,15 +51,15 @@ type world struct {
 
 	writes   int
 	acked    []int
-	highest  uint64 // generation
+	highest  uint64 // the highest generation accepted so far
 	counts   map[string]int
 	story    []string
 	traced   []string
 	verbose  bool
 	plant    bug // a planted bug; empty for none
 	decision model.Decision
-	// decided is the time of the last decision, and decidedAt that of each step. Commits can be
-	// slow.
+	// decided is the time of the last decision, and decidedAt is when each step was decided. A slow
+	// commit can come much later.
 	decided   time.Time
 	decidedAt map[uint64]time.Time
 
@@ -481,7 +481,8 @@ func (w *world) write() {
 		for _, r := range w.nodes {
 			if r.db.following == n.address() && w.rng.IntN(3) > 0 {
 				w.stream(r)
-				// No guarantee covers a node that returns after it was given up (decision 0004).
+				// A replica that was declared lost or removed does not count, even if it returns
+				// (docs/decisions/0004-one-primary.md).
 				givenUp := w.state.Members[r.id].Lost || slices.Contains(w.state.Departed, r.id)
 				acked = acked || r.db.streaming && len(r.db.log) == len(d.log) && w.confirms(n, r) && !givenUp
 			}

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// oneHost is a host that scripts/lab/host runs one program on.
+// oneHost is a temporary host that scripts/lab/host boots to run a single program.
 type oneHost struct {
 	lab
 	cmd *exec.Cmd
@@ -57,9 +57,9 @@ func (h *oneHost) ends(t *testing.T) {
 
 const unitBegins = "systemd-run --quiet --unit=same sleep infinity\ntouch /lab/begun\n"
 
-// Units of the same name on two single-program hosts are independent, and both hosts are cleaned
-// up.
-func TestSingleProgramHostsAreIsolated(t *testing.T) {
+// Two hosts from scripts/lab/host can run units of the same name independently, and both hosts are
+// cleaned up afterwards.
+func TestConcurrentTemporaryHostsAreIsolated(t *testing.T) {
 	newLab(t) // skips the test if labs are unavailable
 	packages := t.TempDir()
 	a := startHost(t, unitBegins+`id=$(systemctl show --value --property=MainPID same)
@@ -79,8 +79,9 @@ func TestSingleProgramHostsAreIsolated(t *testing.T) {
 	b.nothingLeft(t, nil)
 }
 
-// A host stops with its script, however the script exits. The next host removes the leftovers.
-func TestInterruptedSingleProgramHostIsCleanedUp(t *testing.T) {
+// A host stops when scripts/lab/host is terminated or killed. Starting the next host removes any
+// leftovers.
+func TestInterruptedTemporaryHostIsCleanedUp(t *testing.T) {
 	newLab(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		h := startHost(t, unitBegins+"exec sleep 120", t.TempDir())
@@ -98,7 +99,7 @@ func TestInterruptedSingleProgramHostIsCleanedUp(t *testing.T) {
 		startHost(t, "true", t.TempDir()).ends(t)
 		if signal == syscall.SIGKILL {
 			left, _ := filepath.Glob(h.temp + "/*")
-			for _, dir := range left { // other processes cannot know whether it is still needed
+			for _, dir := range left { // later hosts cannot tell that these files are unused
 				os.RemoveAll(dir)
 			}
 		}

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// No image is built if the repositories lack a version that tests need. The package lists are
-// refreshed first.
-func TestImageWithoutAVersion(t *testing.T) {
+// The image build refreshes the package lists, and fails if the package repositories lack a version
+// that the tests need.
+func TestImageBuildFailsIfAPackageVersionIsMissing(t *testing.T) {
 	newLab(t) // skips the test if labs are unavailable
 	dir := t.TempDir()
 	index := filepath.Join(dir, "dists/bookworm/main/binary-amd64")

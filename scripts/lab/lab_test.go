@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// lab is one that scripts/lab/lab makes for a test.
+// lab is a set of hosts that scripts/lab/lab creates for a test.
 type lab struct {
 	name string
 	temp string // its temporary directory
@@ -89,7 +89,7 @@ func eventually(t *testing.T, what string, f func() error) {
 	}
 }
 
-// listen has a host echo what it is sent, at port 7000.
+// listen starts an echo server on port 7000 of a host.
 func (l lab) listen(t *testing.T, host string) {
 	t.Helper()
 	l.do(t, "exec", host, "systemd-run", "--quiet", "--unit=echo", "systemd-socket-activate", "--listen=7000", "--accept", "--inetd", "cat")
@@ -158,7 +158,7 @@ func TestLab(t *testing.T) {
 	}
 	l.do(t, "down")
 	l.nothingLeft(t, processes)
-	l.do(t, "down") // and once more
+	l.do(t, "down") // a second teardown must succeed too
 }
 
 func (l lab) ingress(t *testing.T) {
@@ -316,7 +316,7 @@ func (l lab) another(t *testing.T) {
 	l.reach(t, "n2", "n1", true)
 }
 
-// processes are all that run in the namespaces of a lab, and when each began.
+// processes returns the start time of each process in the lab's namespaces, by its /proc path.
 func (l lab) processes(t *testing.T, hosts ...string) map[string]string {
 	t.Helper()
 	spaces := map[string]bool{}
@@ -343,7 +343,7 @@ func (l lab) processes(t *testing.T, hosts ...string) map[string]string {
 	return all
 }
 
-// began is when a process did, or empty if it is dead.
+// began returns the start time of a process, or "" if it has exited.
 func began(process string) string {
 	stat, _ := os.ReadFile(filepath.Join(process, "stat"))
 	fields := strings.Fields(string(stat[strings.LastIndex(string(stat), ")")+1:]))
@@ -353,10 +353,10 @@ func began(process string) string {
 	return fields[19]
 }
 
-// nothingLeft looks for all that a lab can leave.
+// nothingLeft fails the test if the lab has left any process or other resource behind.
 func (l lab) nothingLeft(t *testing.T, processes map[string]string) {
 	t.Helper()
-	time.Sleep(300 * time.Millisecond) // what was killed is gone in a moment
+	time.Sleep(300 * time.Millisecond) // let killed processes exit
 	for process, at := range processes {
 		if at != "" && began(process) == at {
 			command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
@@ -380,7 +380,7 @@ func (l lab) nothingLeft(t *testing.T, processes map[string]string) {
 	}
 }
 
-// exists tells whether any pattern has a file.
+// exists reports whether any of the glob patterns matches a file.
 func exists(patterns ...string) bool {
 	for _, pattern := range patterns {
 		if found, _ := filepath.Glob(pattern); len(found) > 0 {
@@ -390,8 +390,8 @@ func exists(patterns ...string) bool {
 	return false
 }
 
-// However a lab is interrupted, nothing is left of it.
-func TestLabThatIsInterrupted(t *testing.T) {
+// An interrupted lab leaves nothing behind, however it is interrupted.
+func TestInterruptedLabIsCleanedUp(t *testing.T) {
 	begun := func(l lab) bool { return exists("/var/cache/ferryman-lab/labs/" + l.name) }
 	boots := func(l lab) bool {
 		return exists("/sys/fs/cgroup/ferryman-lab-"+l.name+"/n1", "/sys/fs/cgroup/*/ferryman-lab-"+l.name+"/n1")
@@ -443,9 +443,9 @@ func TestLabThatIsInterrupted(t *testing.T) {
 	}
 }
 
-// A lab ends with the test that it is for, also if that is killed: this one, which runs itself with
-// a lab up.
-func TestLabOfATestThatIsKilled(t *testing.T) {
+// A lab is torn down even if its test is killed. This test runs itself as a child process, which
+// starts a lab and is then killed.
+func TestLabIsCleanedUpWhenItsTestIsKilled(t *testing.T) {
 	const itself = "LAB_TEST_ITSELF"
 	l := newLab(t)
 	if os.Getenv(itself) != "" {

@@ -72,7 +72,7 @@ func (w *byHandPostgres) conninfo() string {
 func (w *byHandPostgres) program(name string, args ...string) {
 	w.b.Helper()
 	cmd := exec.CommandContext(w.b.Context(), filepath.Join(w.bin, name), args...)
-	// A server that it starts would keep a pipe open.
+	// Output goes to a file, because a server started by the program would keep a pipe open.
 	output, err := os.Create(filepath.Join(w.dir, "output"))
 	if err != nil {
 		w.b.Fatal(err)

@@ -88,13 +88,14 @@ func newCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy,
 		b.Fatal(err)
 	}
 	c.Doc.Database.Failover = failover
-	if inCloud() && eng.Name() == "redis" { // it would accept only clients on loopback
+	if inCloud() && eng.Name() == "redis" { // protected mode would accept only clients on loopback
 		c.Doc.Database.Parameters = map[string]string{"protected-mode": "no"}
 	}
 	return c
 }
 
-// createDistantHosts creates the hosts before the API server would put them on loopback.
+// createDistantHosts creates the hosts on the simulated slow network. Otherwise the API server
+// would create them on loopback.
 func (c *localCluster) createDistantHosts() {
 	network, err := connectHosts()
 	if err != nil {

@@ -65,8 +65,8 @@ func newFailoverCluster(b *testing.B, name string) *failoverCluster {
 		b.Skip(err)
 	}
 	fc := &failoverCluster{localCluster: startCluster(b, eng, harness.AutomaticFailover(2*time.Second), keepLostHosts)}
-	// Redis changes its first replication ID when a replica connects. A switchover records one that
-	// lasts.
+	// Redis replaces its first replication ID when a replica connects. Switch over first, so that
+	// the cluster records a stable ID.
 	fc.rotatePrimary(0)
 	fc.rotatePrimary(1)
 	for _, kind := range e.kinds {
@@ -512,7 +512,8 @@ func (fc *failoverCluster) switchOver() {
 				break
 			}
 		}
-		// Polling for reports would take CPU time from the servers, which the peers' rounds do not.
+		// Do not poll for reports yet. Polling takes CPU time from the servers, and the Patroni and
+		// Sentinel rounds have no such cost.
 		time.Sleep(time.Second)
 		fc.awaitNewPrimary(before)
 		return time.Now()

@@ -20,7 +20,7 @@ import (
 // slowDisk delays and records the fsync calls of this process and all its descendants. It uses a
 // seccomp filter, which unlike a tracer leaves signals and forks as fast as they are.
 type slowDisk struct {
-	delay atomic.Int64 // zero between rounds: creating a database takes a thousand calls
+	delay atomic.Int64 // zero between rounds, because creating a database takes a thousand fsyncs
 
 	mu    sync.Mutex
 	calls []fsyncCall
@@ -122,8 +122,9 @@ func (d *slowDisk) during(delay time.Duration, f func()) (calls []fsyncCall) {
 	return calls
 }
 
-// consecutive returns the longest sequence of calls within a period that do not overlap. That is an
-// upper bound, because it includes calls that nothing waited for.
+// consecutive returns the longest sequence of non-overlapping fsync calls between from and until.
+// Its length is an upper bound on the fsyncs that delayed writes, because it includes calls that
+// nothing waited for.
 func consecutive(calls []fsyncCall, from, until time.Time) (sequence []fsyncCall) {
 	slices.SortFunc(calls, func(a, b fsyncCall) int { return a.ended.Compare(b.ended) })
 	for _, call := range calls {

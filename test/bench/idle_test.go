@@ -30,7 +30,7 @@ func usageOf(pid int) (u usage, err error) {
 	if err != nil {
 		return u, err
 	}
-	// The second field, the name, may hold anything; those after it are plain:
+	// Skip the second field, the process name, which may contain spaces and parentheses:
 	// https://man7.org/linux/man-pages/man5/proc_pid_stat.5.html
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	for _, i := range []int{11, 12} { // utime, stime

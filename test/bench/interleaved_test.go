@@ -38,12 +38,13 @@ type contender struct {
 	clients func() []*writers
 
 	impacts       map[string]impacts // by kind of write
-	fsyncs, agent []int              // consecutive calls in each round: all, and Ferryman's own
+	fsyncs, agent []int              // consecutive fsyncs per round: by all processes, and by Ferryman
 	took          time.Duration      // the total of its rounds
 }
 
 // interleave runs one round of each contender in turn, so that a change in the machine's speed
-// affects all alike. It reports each one, and the ratio of the first one's median to each other's.
+// affects all alike. It reports each contender's results, and the ratio of the first contender's
+// median write downtime to that of every other.
 func interleave(b *testing.B, disk *slowDisk, all ...*contender) {
 	for _, c := range all {
 		c.impacts = map[string]impacts{}
@@ -59,7 +60,7 @@ func interleave(b *testing.B, disk *slowDisk, all ...*contender) {
 	median := func(c *contender) float64 { return c.impacts[c.clients()[0].kind].gaps().At(0.5).Seconds() }
 	for i, c := range all {
 		c.report(b)
-		if i > 0 && !inCloud() { // only Ferryman's hosts are apart
+		if i > 0 && !inCloud() { // only Ferryman's hosts have network latency, so a ratio would mislead
 			b.ReportMetric(median(all[0])/median(c), "ratio-to-"+c.name)
 		}
 	}
@@ -90,7 +91,7 @@ func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
 		return
 	}
 	from, until := impacts[0].From, impacts[0].From.Add(impacts[0].Gap)
-	if c.name != "ferryman" { // the agents' calls belong to their own, idle cluster
+	if c.name != "ferryman" { // ignore the fsyncs of Ferryman's idle cluster
 		calls = slices.DeleteFunc(calls, func(call fsyncCall) bool { return !call.isForeign() })
 	}
 	sequence := consecutive(calls, from, until)

@@ -17,7 +17,7 @@ import (
 // send every packet between two hosts through a TUN device. Clients reach the hosts directly.
 const (
 	wireEnv  = "FERRYMAN_BENCH_WIRE" // the device's name
-	wireFile = 3                     // /dev/net/tun, which only root may be able to open
+	wireFile = 3                     // inherited descriptor of /dev/net/tun, which may need root to open
 )
 
 var hostNames = []string{"n1", "n2", "n3"}
@@ -62,7 +62,7 @@ var connectHosts = sync.OnceValues(func() (*slowNetwork, error) {
 	return &slowNetwork{ports: 7000}, nil
 })
 
-// address returns an unused address on a host, or beside the clients if host is 0.
+// address returns an unused address on the numbered host. Host 0 is the clients' network.
 func (n *slowNetwork) address(host int) string {
 	n.ports++
 	return fmt.Sprintf("10.78.%d.2:%d", host, n.ports)

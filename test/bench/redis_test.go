@@ -54,7 +54,8 @@ func startRedis(b *testing.B) *localCluster {
 	return startCluster(b, eng, manualFailover)
 }
 
-// replicas are the two ways to count a write; see above.
+// redisWrites are the two ways to count a write as successful: without a replica's confirmation,
+// and with one.
 var redisWrites = []struct {
 	name     string
 	replicas int

@@ -392,8 +392,9 @@ func (w *sentinelCluster) switchOver(*daemon) {
 	}
 }
 
-// demote makes the old primary a replica, which Sentinel would do only after some ten seconds. It
-// first waits until that server rejects writes, so that as many are lost as without help.
+// demote makes the old primary a replica, which Sentinel would do only after about ten seconds. It
+// first waits until that server rejects writes, so that the early demotion does not reduce the
+// measured data loss.
 func (w *sentinelCluster) demote(old, primary *daemon) {
 	w.until(func() error {
 		if err := old.client.Set(w.b.Context(), "probe", "", 0).Err(); err == nil {

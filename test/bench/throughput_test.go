@@ -36,10 +36,11 @@ const (
 	studentT = 2.093
 )
 
-// BenchmarkThroughput measures what the primary's agent and guard cost a saturated database. A load
-// runs without interruption, and each round suspends those processes once. The other two nodes'
-// agents run throughout: they hold the quorum, and slow both arms alike. Postponed work is done in
-// the managed arm, which overstates the cost by up to a third; resuming adds to that.
+// BenchmarkThroughput measures how much the primary's agent and guard slow a saturated database.
+// Under a continuous load, each round suspends those processes once, and compares the throughput
+// with and without them. The other two agents keep running: they hold the quorum, and slow both
+// periods alike. The suspended processes catch up on their work after resuming, which overstates
+// the cost by up to a third; resuming them adds to that.
 func BenchmarkThroughput(b *testing.B) {
 	b.Run("postgresql", func(b *testing.B) {
 		fc, host, port := newThroughputCluster(b, sandbox.NewPostgresEngine)
@@ -108,7 +109,8 @@ func (p *progress) add(q progress) { p.operations += q.operations; p.seconds += 
 
 func (p progress) rate() float64 { return p.operations / p.seconds }
 
-// arms is the progress with and without the primary's agent and guard.
+// arms holds the database's progress while the primary's agent and guard run (managed), and while
+// they are suspended (unmanaged).
 type arms struct{ managed, unmanaged progress }
 
 func (a arms) ratio() float64 { return a.managed.rate() / a.unmanaged.rate() }

@@ -239,7 +239,8 @@ func (b *browser) settle() {
 	eval[any](b, `(async () => { for (let i = 0; i < 4; i++) await new Promise(requestAnimationFrame); })()`)
 }
 
-// screenshot saves the top of the page, or all of it if height is zero, if screenshotsEnv is set.
+// screenshot saves the top height pixels of the page, or the whole page if height is zero. It does
+// nothing unless screenshotsEnv is set.
 func (b *browser) screenshot(name string, height int) {
 	b.t.Helper()
 	dir := os.Getenv(screenshotsEnv)

@@ -26,7 +26,8 @@ import (
 	"ferryman/model"
 )
 
-// sampleFleet starts a server with count clusters, of which the first few have something to show.
+// sampleFleet starts a server with count clusters. A few of them have a rollout, a failure or a
+// stale report; the rest are healthy.
 func sampleFleet(t testing.TB, count int) *server {
 	t.Helper()
 	const failedOver = 23 * time.Minute

@@ -54,7 +54,8 @@ func (c *localCluster) awaitVerified(t *testing.T) {
 	c.awaitFailoverReady(t)
 }
 
-// setID replaces the ID that all test clusters share. It must precede the first host.
+// setID gives the cluster its own ID instead of the one that all test clusters share. Call it
+// before the first host is created.
 func (c *localCluster) setID(t *testing.T, id string) {
 	t.Helper()
 	dir := filepath.Join(c.Cluster.Dir, "ca")
@@ -67,8 +68,8 @@ func (c *localCluster) setID(t *testing.T, id string) {
 	}
 }
 
-// awaitTrue waits up to longWait until done returns true. Meanwhile it confirms failovers beyond
-// the limit.
+// awaitTrue waits up to longWait until done returns true. If the cluster reaches its limit of
+// automatic failovers meanwhile, awaitTrue confirms the next one.
 func (c *localCluster) awaitTrue(t *testing.T, what string, done func(model.Report) bool) model.Report {
 	t.Helper()
 	return c.awaitWith(t, longWait, what, func(r model.Report) error {
@@ -121,7 +122,7 @@ func (c *localCluster) awaitSuccess(t *testing.T, op model.Op, after uint64) mod
 	})
 }
 
-// backUp stores value in a new backup, which it returns as a target.
+// backUp writes value, takes a backup, and returns that backup as a restore target.
 func (c *localCluster) backUp(t *testing.T, value string) model.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
@@ -169,8 +170,9 @@ func (c *localCluster) awaitWork(t *testing.T, host string, step uint64) {
 	})
 }
 
-// killDuring calls begin, kills the victim while a step of op runs, and starts the victim again.
-// With a real database, a backup step is under way by then, and leaves processes and files behind.
+// killDuring calls begin, kills the victim ("agent", "leader" or "host") while a step of op runs,
+// and starts the victim again. With a real database, it lets a backup step begin its work first, so
+// that the kill leaves processes and files behind.
 func (c *localCluster) killDuring(t *testing.T, op model.Op, victim string, begin func()) model.Step {
 	t.Helper()
 	r, held, release := c.holdAt(t, op, begin)
@@ -310,7 +312,7 @@ func (c *localCluster) checkPreserved(t *testing.T, since time.Time) {
 func TestRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, smallDemo{}, victims...) }
 func TestRedisRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, realRedis(t), victims...) }
 
-// PostgreSQL's restores are too slow for one stage.
+// Each victim has its own test, because PostgreSQL's restores are too slow for one CI stage.
 func TestPostgreSQLRestoreLosesAgent(t *testing.T)  { testRestoreKills(t, withPgBackRest(t), "agent") }
 func TestPostgreSQLRestoreLosesLeader(t *testing.T) { testRestoreKills(t, withPgBackRest(t), "leader") }
 func TestPostgreSQLRestoreLosesHost(t *testing.T)   { testRestoreKills(t, withPgBackRest(t), "host") }
@@ -325,7 +327,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 			c.put(t, "kept")
 			before := c.awaitFailoverReady(t)
 			_, _, release := c.holdAt(t, op, c.restoreTo(t, target))
-			c.put(t, "kept during "+string(op)) // the fence is still blocked
+			c.put(t, "kept during "+string(op)) // succeeds, because the primary is not fenced yet
 			c.submit(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
 			release()
 			c.awaitTrue(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })

@@ -145,7 +145,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	add(harness.PostgresApplication("PgBouncer", "host="+own+" port=6432"+login))
 	add(harness.PostgresApplication("pgx", fmt.Sprintf("host=%s,%s,%s port=5432 target_session_attrs=read-write connect_timeout=2%s", hosts.of("n1"), hosts.of("n2"), hosts.of("n3"), login)))
 	add(&harness.Application{Name: "libpq", Errors: map[string]int{}}, func(context.Context) error {
-		// A process and up to three connections for each write: on a busy host that takes a while.
+		// Each write starts psql and opens up to three connections, which is slow on a busy host.
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		_, err := psql(ctx, services, "orders", "insert into kept values (1)")

@@ -100,8 +100,8 @@ func (c *localCluster) killLeaderDuring(t *testing.T, ops []model.Op, change fun
 	}
 }
 
-// interruptLeader calls begin, and applies a fault to the Raft leader as soon as the leader's state
-// has an open step that is wanted. It returns false if the rollout ends first.
+// interruptLeader calls begin, and calls strike on the Raft leader as soon as the leader has an
+// open step for which wanted returns true. It returns false if the rollout ends first.
 func (c *localCluster) interruptLeader(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)

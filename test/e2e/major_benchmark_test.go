@@ -76,7 +76,7 @@ func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 			return checkServes(r, c.old)
 		})
 	}
-	switchOver() // the replicas have yet to write the load
+	switchOver() // not measured: the replicas have yet to flush the loaded data
 	gap, _ := c.longestGap(t, switchOver)
 	f.add("switchover, s", gap)
 

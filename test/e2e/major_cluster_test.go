@@ -77,8 +77,8 @@ func (c majorTest) bootstrapOld(t *testing.T) {
 	c.awaitWrites(t)
 }
 
-// settledOn returns a condition that holds when no work is left, and all nodes but the reserve run
-// version.
+// settledOn returns a condition that holds when no work is left and all nodes run version, except
+// the reserve: the replica that stays on the old version to allow an undo.
 func (c majorTest) settledOn(version string) harness.Condition {
 	return func(r model.Report) error {
 		s := r.State
@@ -123,8 +123,8 @@ func (c majorTest) publishNewVersion(t *testing.T) {
 	c.publish(t)
 }
 
-// awaitPhase waits until the major upgrade that follows the given event is in one of the phases. A
-// failure that is not among them fails the test.
+// awaitPhase waits until a major upgrade that began after event number after is in one of the
+// phases. A failed upgrade fails the test, unless MajorFailed is one of the phases.
 func (c majorTest) awaitPhase(t *testing.T, after uint64, phases ...model.MajorPhase) model.Report {
 	t.Helper()
 	return c.awaitWith(t, longWait, fmt.Sprint("the major upgrade reaches ", phases), func(r model.Report) error {
@@ -225,8 +225,8 @@ func (c majorTest) checkRows(t *testing.T) {
 	}
 }
 
-// builtCommand returns the ferryman command. A stage builds it beforehand, because the user who
-// runs PostgreSQL cannot.
+// builtCommand returns the path of the ferryman binary. CI builds it beforehand and sets LAB_AGENT,
+// because the user who runs PostgreSQL cannot build it.
 func builtCommand(t *testing.T) string {
 	t.Helper()
 	if built := os.Getenv("LAB_AGENT"); built != "" {

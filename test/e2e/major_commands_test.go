@@ -26,7 +26,7 @@ func TestMajorCommands(t *testing.T) {
 	own, err := os.ReadFile(filepath.Join(c.hostDir(harness.PrimaryHost(before)), "agent.yaml"))
 	own = regexp.MustCompile(`(?m)^source: .*`).ReplaceAllLiteral(own, fmt.Appendf(nil, "source: {file: %q}", c.Cluster.Document))
 	must(t, err, os.WriteFile(config, own, 0o600))
-	// If there are answers, the command runs on a terminal.
+	// run runs a command. Given answers to its prompts, it runs the command on a terminal.
 	run := func(code int, want, command string, answers ...string) {
 		t.Helper()
 		args := append(strings.Fields(command), "--config", config, "--socket", c.Cluster.Socket(harness.PrimaryHost(before)))

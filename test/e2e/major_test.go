@@ -30,7 +30,8 @@ const (
 	shopContents = "select (select count(distinct tags->'n') from sales) || ' ' || convert_from(lo_get(4711), 'UTF8')"
 )
 
-// longLeaseFailover allows for the rehearsals of all nodes, which share the cores with the agents.
+// longLeaseFailover has a long lease, because the nodes' upgrade rehearsals compete with the agents
+// for CPU time.
 var longLeaseFailover = harness.AutomaticFailover(20 * time.Second)
 
 // TestMajorUpgrade checks the common reasons why a major upgrade fails, and then upgrades the same
@@ -217,8 +218,8 @@ func (c majorTest) proceed(t *testing.T) {
 	c.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
-// checkRehearsalFails checks that the rehearsal after begin fails with all the texts, and stops
-// nothing.
+// checkRehearsalFails calls begin, and checks that the upgrade's rehearsal fails with a reason that
+// contains all the texts. The primary must not be restarted.
 func (c majorTest) checkRehearsalFails(t *testing.T, begin func(*testing.T), texts ...string) {
 	t.Helper()
 	before, started := c.report(t).State.LastEvent, c.sql(t, "postgres", "select pg_postmaster_start_time()")

@@ -48,7 +48,7 @@ type undoTest struct {
 	stop func()
 
 	mu     sync.Mutex
-	orders []int // the ids of the acknowledged ones
+	orders []int // the ids of the acknowledged orders
 }
 
 func newUndoTest(t *testing.T, configure func(*model.Document)) *undoTest {
@@ -124,7 +124,7 @@ func (c *undoTest) expect(t *testing.T, sql, want string) {
 	}
 }
 
-// awaitComplete waits for a fresh check in which the reserve finds that an undo would lose nothing.
+// awaitComplete waits until a new check of the reserve reports that an undo would lose nothing.
 func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 	t.Helper()
 	began := time.Now()
@@ -201,7 +201,8 @@ func (c *undoTest) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 	c.checkNothingLeft(t)
 }
 
-// checkNothingLeft waits until no node has any object that served the reserve.
+// checkNothingLeft waits until the slots, publications and other objects created for the reserve
+// are gone from every node.
 func (c *undoTest) checkNothingLeft(t *testing.T) {
 	t.Helper()
 	c.awaitWith(t, longWait, "nothing of the reserve is left", func(r model.Report) error {
@@ -234,8 +235,8 @@ func (c *undoTest) fullBackup(t *testing.T, value string) model.RestoreTarget {
 	return model.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
 }
 
-// The reserve outlasts the loss of its host and two changes of the primary, and an undo then keeps
-// every write and every backup.
+// The reserve, the replica that stays on the old version, survives the loss of its host and two
+// changes of the primary. An undo afterwards keeps every write and every backup.
 func TestMajorUndoKeepsWrites(t *testing.T) {
 	c := newUndoTest(t, func(d *model.Document) {
 		d.Database.Durability, d.Backups = model.DurabilityPreferred, new(unencrypted(t))
@@ -361,7 +362,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		}
 	}}, scenario{"undo without the primary", func(t *testing.T) {
 		ids := c.acknowledgedOrders(t)
-		c.undo(t, false) // its check waits until the reserve has those orders
+		c.undo(t, false) // the undo's check waits until the reserve has those orders
 		c.acknowledgedOrders(t)
 		r := c.awaitWith(t, longWait, "the cluster is idle", c.settledOn(c.next))
 		for id, m := range r.State.Members { // so that no failover can replace the primary
@@ -387,7 +388,8 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 // A reserve that can no longer replicate reports that. Releasing it leaves an ordinary cluster.
 func TestMajorReserveRelease(t *testing.T) {
 	c := newUndoTest(t, func(*model.Document) {})
-	// This table is too large to be compared, so the statistics alone must show that it is intact.
+	// This table is too large to be compared with the reserve's copy, so the check must rely on
+	// table statistics alone.
 	c.sql(t, "shop", "create table bulk with (fillfactor = 10) as select repeat('x', 900) from generate_series(1, 9000)")
 	c.upgrade(t)
 	c.awaitSlotsSynchronized(t)

@@ -92,8 +92,9 @@ func (m mixedAgents) start(t *testing.T, name string) {
 	m.Cluster.Program = all
 }
 
-// makeLeader makes a host's agent the Raft leader. The leader avoids the primary's node, so it is
-// enough to move the primary away and to stop the current leader.
+// makeLeader makes the named host's agent the Raft leader. Leadership avoids the primary's node. So
+// it is enough to move the primary off that host and stop the current leader, which leaves one
+// candidate.
 func (m mixedAgents) makeLeader(t *testing.T, name string) {
 	t.Helper()
 	r := m.await(t, "automatic failover is active", m.failoverArmed())

@@ -106,7 +106,7 @@ func TestNDBInitialRestart(t *testing.T) {
 		}) {
 			return errors.New("the first data node still has its files")
 		}
-		// Once it runs, it waits for its peer instead of failing.
+		// Once the data node is running, it waits for its peer instead of failing.
 		if svc, _ := r.View.Observed(data[0]); !svc.Instance.Running {
 			return errors.New("the first data node has not been started")
 		}
@@ -140,8 +140,9 @@ func TestNDBRepairsOfEachRole(t *testing.T) {
 	}
 }
 
-// hangManagementNode freezes the only management node while a data node's update, which cannot go
-// on without it, has used up the disruption budget.
+// hangManagementNode suspends the only management node during a data node's update. That update
+// needs the management node, and has already used up the disruption budget. Ferryman must still
+// kill the hung process and complete a rollback.
 func (c *localCluster) hangManagementNode(t *testing.T) {
 	before := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
@@ -173,7 +174,8 @@ func (c *localCluster) hangManagementNode(t *testing.T) {
 	}
 }
 
-// reinitEachRole rebuilds the older SQL node while only the other has a procedure.
+// reinitEachRole reinitializes one node of each role. The reinitialized SQL node must receive a
+// stored procedure that only the other SQL node had.
 func (c *localCluster) reinitEachRole(t *testing.T) {
 	r := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	execute := func(p model.Placement, statement string) {
@@ -210,7 +212,7 @@ func (c *localCluster) reinitEachRole(t *testing.T) {
 	reinit(ndb.RoleManagement, 0)
 	reinit(ndb.RoleData, 1)
 	nodes := r.State.Topology.OfRole(ndb.RoleSQL)
-	for i, name := range []string{"first", "second"} { // without and with earlier published objects
+	for i, name := range []string{"first", "second"} { // the second round finds the objects that the first one published
 		execute(nodes[1], "CREATE PROCEDURE "+name+"_procedure() DO 1")
 		reinit(ndb.RoleSQL, 1)
 		execute(nodes[0], "CALL "+name+"_procedure()")

@@ -120,9 +120,10 @@ func TestFailoverWithoutAPIServer(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// One agent is killed and another hangs, which also rules out failsafe. The primary refuses writes
-// once its lease has expired, but still serves reads. The remaining agent reports the cause and the
-// remedy. When the quorum returns, the same database process accepts writes again.
+// One agent is killed and another hangs, so there is no quorum and failsafe cannot extend the
+// lease. The primary refuses writes once its lease has expired, but still serves reads. The
+// remaining agent reports the cause and the remedy. When the quorum returns, the same database
+// process accepts writes again.
 func TestPrimaryIsReadOnlyWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecorded(t, keepLostHosts)

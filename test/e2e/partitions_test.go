@@ -101,7 +101,7 @@ type partitionTest struct {
 	*localCluster
 	lan
 	*harness.Recorder
-	// volatile databases leave no diverged data directory to preserve.
+	// volatile is true if the database leaves no diverged data directory to preserve.
 	volatile    bool
 	scenarios   int
 	faultCounts map[string]int // dropped packets or occurrences, by fault
@@ -245,8 +245,9 @@ func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLe
 	return true
 }
 
-// checkPrimaryStays checks that the primary is unchanged after more than two leases. It returns
-// false if the result is void, because a new Raft leader was partitioned from the primary.
+// checkPrimaryStays checks that the primary is unchanged after more than two lease periods. It
+// returns false if the attempt must be repeated, because a newly elected Raft leader could not
+// reach the primary and so rightly replaced it.
 func (d *partitionTest) checkPrimaryStays(t *testing.T, before model.Report, seen bool, cut []link) bool {
 	t.Helper()
 	over := time.Now().Add(5 * before.State.Primary.Lease.Length.Std() / 2)

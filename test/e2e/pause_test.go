@@ -83,7 +83,8 @@ func (c *localCluster) checkFailsafe(t *testing.T) {
 	}
 	c.startHost(t, nodes[1].Name)
 	c.startHost(t, nodes[2].Name)
-	// During the election a request can be committed although it fails, so the state decides.
+	// During the election, a request may return an error and still be committed. So check the state
+	// instead of the error.
 	c.await(t, "unfrozen", func(r model.Report) error {
 		if r.State.Frozen == nil {
 			return nil
@@ -109,7 +110,7 @@ func (c *localCluster) manualSwitchover(t *testing.T, promote promoteCommand) {
 
 func (c *localCluster) resumeAsAuthoritative(t *testing.T, promote promoteCommand) {
 	nodes := c.pause(t)
-	promote.run(t, nodes[1]) // like a restore to this moment
+	promote.run(t, nodes[1]) // simulates a restore of that node to this moment
 	w := c.Cluster.Engine.Writer(func() []string { return []string{nodes[0].Services[0].Address} })
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()

@@ -50,7 +50,8 @@ func (c *localCluster) awaitSynchronous(t *testing.T, n int) model.Report {
 	})
 }
 
-// syncAcrossZones needs a PostgreSQL cluster with automatic failover and required durability.
+// syncAcrossZones checks that commits wait for a replica in another zone. It needs a PostgreSQL
+// cluster with automatic failover and required durability.
 func (c *localCluster) syncAcrossZones(t *testing.T) {
 	r := c.settle(t)
 	primary, near, far := harness.PrimaryHost(r), harness.Replicas(r)[0], harness.Replicas(r)[1]
@@ -80,8 +81,8 @@ func (c *localCluster) syncAcrossZones(t *testing.T) {
 	c.awaitWrites(t)
 }
 
-// failBack checks what a failback waits for. It begins only after five minutes, so only a long run
-// sees it happen.
+// failBack checks that a failback to the preferred node waits for the maintenance window and for a
+// five-minute delay. Only a long run waits for the failback itself.
 func (c *localCluster) failBack(t *testing.T) {
 	preferred := harness.Replicas(c.settle(t))[0]
 	windowAt := func(start time.Time) {

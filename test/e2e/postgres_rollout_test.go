@@ -83,7 +83,7 @@ func TestPostgreSQLRollsBackBeforeItFailsOver(t *testing.T) {
 	c.bootstrap(t)
 	before := c.awaitFailoverReady(t)
 	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
-	// Only the primary has a file where the log directory is to be.
+	// Create a file named like the new log directory, so that only the primary fails to start.
 	queryPrimary(t, before, "copy (select 1) to '"+queryPrimary(t, before, "show data_directory")+"/logs'")
 
 	first, _, _ := c.Cluster.Engine.Versions()

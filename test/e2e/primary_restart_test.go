@@ -14,8 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// A primary that is restored from a snapshot must wait for the only replica that has its last
-// acknowledged writes, although no running agent has seen them.
+// A primary that is restored from an old snapshot must wait for the only replica that has its last
+// acknowledged writes, even though no running agent has observed those writes.
 func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts)

@@ -36,7 +36,8 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	primary := harness.NameOf(before, before.State.Primary.Node)
 	others := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == primary })
 	gone, left := others[0], others[1]
-	// A write is acknowledged once one replica has it. From here on, that replica is the survivor.
+	// A write is acknowledged once one replica has it. Kill the other replica first, so that the
+	// survivor has every later write.
 	c.killHost(t, gone)
 	c.awaitWrites(t)
 	c.killHost(t, primary)

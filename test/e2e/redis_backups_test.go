@@ -84,7 +84,8 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 		}
 	}
 
-	// The replicas stay connected to the primary's address, and would resynchronize by themselves.
+	// Restore on the primary's node. The replicas then stay connected to the same address, and
+	// would resynchronize by themselves.
 	c.put(t, "mistake")
 	c.awaitRow(t, "mistake")
 	c.submit(t, model.Request{Kind: model.RequestRestore, Restore: model.RestoreTarget{Backup: backup},

@@ -34,7 +34,8 @@ func anyReplica(r model.Report) model.NodeID {
 	return ""
 }
 
-// Redis's own FAILOVER loses no writes without Ferryman, so it must lose none with it.
+// An operator runs Redis's own FAILOVER command. It loses no writes on an unmanaged server, so it
+// must lose none under Ferryman.
 func TestRedisManualFailover(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realRedis(t), "")

@@ -72,7 +72,8 @@ func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harn
 	return m
 }
 
-// rollOutAlternating runs a rollout, and changes the leader's program once per node update.
+// rollOutAlternating runs a rollout. Once per node update, it moves Raft leadership between agents
+// that run the programs first and second.
 func (m mixedAgents) rollOutAlternating(t *testing.T, version, first, second string) {
 	format := m.awaitAgents(t).State.Format
 	m.beginRollout(t, version, first)
@@ -156,7 +157,8 @@ func (m mixedAgents) restart(t *testing.T, name, program string) {
 	})
 }
 
-// awaitAgents waits until any one agent can stop, and the leader is not about to move.
+// awaitAgents waits until all agents are caught-up voters, so that any one can stop. The Raft
+// leader must also be off the primary's node, or leadership would soon move.
 func (m mixedAgents) awaitAgents(t *testing.T) model.Report {
 	t.Helper()
 	return m.await(t, "all agents have caught up", func(r model.Report) error {

@@ -43,7 +43,7 @@ func (s seededStep) clone() {
 		target = s.pickTime(s.status(s.awaitSettled(s.t)))
 		bootstrap.Time = target.from.UTC()
 	}
-	s.refresh() // only production itself can end an idle period with a commit
+	s.refresh() // only production can make the commit that ends an idle period in its archive
 	own := model.Repository{Path: filepath.Join(filepath.Dir(source.Path), "clone"), Name: source.Name}
 	must(s.t, os.Mkdir(own.Path, 0o700))
 	s.withCopy(model.BackupPolicy{Repository: own, Bootstrap: &bootstrap}, target,
@@ -52,7 +52,8 @@ func (s seededStep) clone() {
 	s.mustRestoreInto(latestTarget())
 }
 
-// drill lets another cluster take the repository over, and takes it back.
+// drill simulates a restore drill: another cluster takes over the backup repository, and production
+// then reclaims it.
 func (s seededStep) drill() {
 	s.second = false
 	s.commitSome(5)
@@ -77,7 +78,7 @@ func (s seededStep) drill() {
 	switch s.choice % 3 {
 	case 1:
 		s.run("backups", "reclaim", owner)
-	case 2: // which also deletes the record of production's timelines
+	case 2: // deleting the owner file also deletes the record of production's timelines
 		must(s.t, os.Remove(filepath.Join(repository.Path, "ferryman", repository.Name, "owner.json")))
 		s.awaitRepository()
 		s.expectRestorableAfter(time.Now())

@@ -46,9 +46,9 @@ func (s seededStep) corrupt(path string) {
 	must(s.t, err)
 }
 
-// restoreDespiteDamage restores before and after the cluster has had the chance to notice damage:
-// by reading the repository, and by a verification. around is the time that the damage affects
-// first.
+// restoreDespiteDamage restores twice from a damaged repository. The first restore may fail. The
+// second must succeed, because the cluster has by then reread the repository and verified a backup.
+// around is the earliest time that the damage affects.
 func (s seededStep) restoreDespiteDamage(around time.Time) {
 	s.mayRestoreInto(latestTarget())
 	s.refresh()
@@ -89,8 +89,8 @@ func (s seededStep) damageBackup() {
 	s.restoreDespiteDamage(time.Now())
 }
 
-// damageWAL damages a segment that follows the newest backup. It may remove an older one instead,
-// which a listing shows.
+// damageWAL damages a WAL segment that was archived after the newest backup. Sometimes it removes
+// any segment instead, which the cluster can notice by listing the archive.
 func (s seededStep) damageWAL() {
 	s.awaitSettled(s.t)
 	s.commitSome(5)
@@ -118,7 +118,7 @@ func (s seededStep) workWithoutRepository() {
 	s.commitSome(5)
 	s.sql(switchWAL)
 	switch s.choice / 3 {
-	case 0: // it must be refused once archiving has failed, because the only replica would be missing
+	case 0: // once archiving fails, a switchover must be refused: it would leave no replica
 		if err := s.attempt("switchover", "--yes"); err != nil && !strings.Contains(err.Error(), "commits would block") {
 			s.t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func (s seededStep) emptyRepository() {
 		s.t.Fatal("the cluster has accepted an empty directory as its repository")
 	}
 	if s.choice%3 > 0 {
-		must(s.t, os.Remove(path), os.Rename(path+".away", path)) // it must still be empty
+		must(s.t, os.Remove(path), os.Rename(path+".away", path)) // Remove fails if the cluster has written to the directory
 		s.awaitRepository()
 	} else {
 		must(s.t, os.RemoveAll(path+".away"))

@@ -37,15 +37,15 @@ func (s seededStep) status(r model.Report) *model.BackupStatus {
 	return r.BackupStatusOf(s.second)
 }
 
-// expectRestorableAfter stops requiring that times before at are restorable. It rounds up, because
-// a repository records the end of a backup only to the second.
+// expectRestorableAfter makes the checks require only times after at to be restorable. It rounds
+// up, because a repository records the end of a backup only to the second.
 func (s seededStep) expectRestorableAfter(at time.Time) {
 	if at = at.Truncate(time.Second).Add(time.Second); at.After(s.restorableSince[s.second]) {
 		s.restorableSince[s.second] = at
 	}
 }
 
-// addSecondRepository adds a second repository for two of three choices.
+// addSecondRepository adds a second repository in two out of three cases, unless there is one.
 func (s seededStep) addSecondRepository() {
 	if s.commitSome(5); s.Doc.Backups.Second != nil || s.choice%3 == 2 {
 		return

@@ -32,15 +32,15 @@ func (s seededStep) check() {
 			must(s.t, os.RemoveAll(aside.Path))
 		}
 	}
-	if s.rng.IntN(2) == 0 { // otherwise test a possibly stale list
+	if s.rng.IntN(2) == 0 { // otherwise pick the target from a possibly stale report
 		r = s.refresh()
 		s.checkRestorableRanges(s.status(r))
 	}
 	s.mustRestoreInto(s.pickTarget(r))
 }
 
-// checkRestorableRanges checks that every commit is listed as restorable, so that a cluster cannot
-// pass by listing too little.
+// checkRestorableRanges checks that every commit is listed as restorable. Otherwise a cluster could
+// pass the restore checks by listing almost nothing.
 func (s seededStep) checkRestorableRanges(status *model.BackupStatus) {
 	s.t.Helper()
 	for _, v := range s.history {
@@ -57,7 +57,7 @@ func (s seededStep) mustRestoreInto(target seededTarget) {
 	}
 }
 
-// mayRestoreInto allows a restore to fail.
+// mayRestoreInto calls restoreInto, and only logs an error.
 func (s seededStep) mayRestoreInto(target seededTarget) {
 	s.t.Helper()
 	if err := s.restoreInto(target); err != nil {
@@ -65,8 +65,8 @@ func (s seededStep) mayRestoreInto(target seededTarget) {
 	}
 }
 
-// restoreInto returns the error of `ferryman restore --into`. If that reports success, any fault
-// of the copy fails the test.
+// restoreInto runs `ferryman restore --into` and returns its error. If the command succeeds, the
+// restored copy must start and have the expected content, or the test fails.
 func (s seededStep) restoreInto(target seededTarget) error {
 	s.t.Helper()
 	dir := shortTempDir(s.t)
@@ -88,7 +88,8 @@ func (s seededStep) restoreInto(target seededTarget) error {
 	return nil
 }
 
-// checkRestored returns the model's content that equals that of a restored server.
+// checkRestored reads a restored server, and fails the test unless it matches what the model
+// predicts for the target's time. It returns the matching prediction.
 func (s seededStep) checkRestored(query sqlmodel.Querier, target seededTarget) (content sqlmodel.Content) {
 	s.t.Helper()
 	facts, err := sqlmodel.Read(query, true)

@@ -104,7 +104,8 @@ func (s seededStep) pickTime(status *model.BackupStatus) seededTarget {
 
 // restoreNamedTarget restores a restore point or a transaction, often from a chosen backup.
 func (s seededStep) restoreNamedTarget() {
-	// IDs repeat on the timeline that a restore has abandoned, but not after a later backup.
+	// After a restore, the new timeline reuses transaction IDs of the abandoned one. An ID is
+	// unambiguous only from a backup taken after the last restore.
 	var restored time.Time
 	for _, v := range s.history[1:] {
 		if v.Database == "" {

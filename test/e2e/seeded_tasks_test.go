@@ -22,8 +22,8 @@ type production struct {
 	seededCluster
 	history   sqlmodel.History
 	generator sqlmodel.Generator
-	// restorableSince is the time since which every commit must be restorable, by
-	// seededStep.second.
+	// restorableSince is the time since which every commit must be restorable. The key is true for
+	// the second repository.
 	restorableSince map[bool]time.Time
 	// drillBackups are the IDs of other clusters' backups in the repository.
 	drillBackups []string
@@ -105,7 +105,8 @@ func (s seededStep) makeManyChanges() {
 	s.commitSome(5)
 }
 
-// dropDatabase restores the moment before a DROP DATABASE, whose effect precedes its commit.
+// dropDatabase drops a database and restores to the moment before. DROP DATABASE is special because
+// it takes effect before its commit.
 func (s seededStep) dropDatabase() {
 	if create, ok := s.generator.CreateDatabase(s.history.Current(), s.rng); ok {
 		s.commit(create)
@@ -124,7 +125,7 @@ func (s seededStep) dropDatabase() {
 	}
 }
 
-// idle restores the end of a range in a period without commits.
+// idle lets time pass without commits, and then restores to the latest restorable time.
 func (s seededStep) idle() {
 	if s.choice%2 == 0 {
 		s.run("backups", "create")
@@ -153,7 +154,8 @@ func (s seededStep) verify() {
 	s.run("backups", "verify")
 }
 
-// expire shortens the retention for a moment, so that no other step races with an expiry.
+// expire shortens the retention until old backups have expired. It then resets the retention, so
+// that no other step races with an expiry.
 func (s seededStep) expire() {
 	if s.choice%2 == 0 {
 		s.run("backups", "create", "--full")
@@ -183,7 +185,8 @@ func (s seededStep) switchOver() {
 	s.commitSome(5)
 }
 
-// killPrimary loses the primary's host, with WAL that it has not archived.
+// killPrimary kills the primary's host while it has unarchived WAL, usually fails over, and
+// restarts the host.
 func (s seededStep) killPrimary() {
 	s.commitSome(5)
 	nodes := databaseNodes(s.awaitServing(s.t))
@@ -195,7 +198,8 @@ func (s seededStep) killPrimary() {
 			}
 			return nil
 		})
-		// The command would wait for commits, which need the killed host.
+		// Submit the request directly. `ferryman failover` would wait until commits succeed, and
+		// they need the killed host as a synchronous replica.
 		s.submit(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
 		s.awaitWith(s.t, longWait, "the failover", func(r model.Report) error {
 			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {

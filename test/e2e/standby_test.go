@@ -226,7 +226,8 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				Promote: &model.StandbyPromotion{AcceptDataLoss: true},
 			})
 			east.awaitPromotionRefusal(t, "was still running")
-			// No source answers any more, but the request is still the old one.
+			// No source is reachable now, but the refused promotion is not retried until its
+			// attempt number is raised.
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}})
 			east.awaitTableRows(t, "1 2 3 4 5")
 			east.awaitPromotionRefusal(t, "set standby.promote.attempt to 1")
@@ -237,7 +238,8 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			west.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
-			// The old site's heartbeat is recent, as in a drill.
+			// The old site's heartbeat in the repository is recent, so taking the repository over
+			// needs a confirmation, as in a restore drill.
 			east.awaitWith(t, longWait, "the request for a confirmation", func(r model.Report) error {
 				if got := r.State.Backups.Prepare.Error; !strings.Contains(got, "backups reclaim demo-west") {
 					return fmt.Errorf("the repository's error is %q", got)
@@ -275,7 +277,8 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 	}...)
 }
 
-// The source is lost with its repository, and so are the standby cluster's hosts.
+// The source cluster, its repository and the standby cluster's hosts are all lost. The data must be
+// restorable from the standby cluster's own backups.
 func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
@@ -346,7 +349,7 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	east.onPrimary(t, insertRow(3))
 	west.awaitTableRows(t, "1 2 3")
 
-	west.Doc.Database.Parameters = nil // the other site could not follow with a lower limit
+	west.Doc.Database.Parameters = nil // the other site could not replicate from this one with a lower limit
 	west.publish(t)
 	west.awaitTableRows(t, "1 2 3")
 	east.awaitWith(t, longWait, "the lease", func(r model.Report) error {

@@ -20,8 +20,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// breakpoints lists, by source file, the calls that withBreakpoints inserts into the agent and the
-// text that each precedes. An agent that halts there cannot finish a step before the power fails.
+// breakpoints lists, by source file, the calls (put) that withBreakpoints inserts into the agent's
+// code, each before a given text. The agent blocks at such a call, so the test can cut the power at
+// exactly that point.
 var breakpoints = map[string][]struct{ before, put string }{
 	"upgrade/install/stage.go": {
 		{"\tdefer tarball.Close()", `halt("fetched")`},
@@ -226,8 +227,9 @@ func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) {
 	f := newAgentUpgradeTest(t, withBreakpoints(t))
 	program := harness.BuildAgent(t, f.installed, f.flags...)
 	for _, h := range labHosts {
-		// The installed binary starts and rolls back releases, so it needs the breakpoints too.
-		// Redis starts at boot, because the agent would back off after starting it so often.
+		// The installed binary starts and rolls back releases, so it needs the breakpoints too. Let
+		// systemd start Redis at boot, because after so many starts the agent would delay the next
+		// one.
 		f.copy(t, h, "/usr/bin/ferryman.new", program)
 		f.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman; systemctl enable redis-server; systemctl restart ferryman")
 		f.awaitHealthy(t)
@@ -350,8 +352,8 @@ func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 		if err == nil {
 			err = json.Unmarshal(raw, &trial)
 		}
-		// A trial.json of another release means that it was rolled back, even if the power failed
-		// before that was recorded.
+		// If trial.json names another release than the desired one, that release was rolled back,
+		// even if the power failed before the rollback was recorded.
 		if !errors.Is(err, fs.ErrNotExist) && (err != nil || trial.PutBack == "" && trial.Version == f.doc.Agent.Version) {
 			return fmt.Errorf("an upgrade is unconfirmed: %s %v", raw, err)
 		}

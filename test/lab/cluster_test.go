@@ -437,8 +437,8 @@ func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
 	})
 }
 
-// rebootAll reboots hosts at the same time. No command may enter a host that is shutting down,
-// because its last process would wait for that command forever.
+// rebootAll reboots hosts at the same time. It runs no command on a host during the shutdown,
+// because the host's last process would wait for that command forever.
 func (s labCluster) rebootAll(t *testing.T, hosts ...string) {
 	t.Helper()
 	initOf := func(host string) string {

@@ -280,7 +280,8 @@ func (m *patroniManager) idle(t *testing.T) string {
 	return "patroni etcd"
 }
 
-// upgrade takes the fastest route, in which the switchover also restarts the old primary.
+// upgrade uses Patroni's fastest procedure: it restarts the replicas, and lets the switchover
+// restart the old primary.
 func (m *patroniManager) upgrade(t *testing.T, to debVersion) {
 	install := fmt.Sprintf(aptInstall+
 		"--allow-downgrades postgresql-15=%s postgresql-client-15=%[1]s libpq5=%[1]s\n", to)

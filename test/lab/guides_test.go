@@ -85,7 +85,8 @@ func (s labCluster) generatedPassword(t *testing.T) string {
 	return s.run(t, "n1", "cat /etc/ferryman/database-password")
 }
 
-// upgradeAndRemove runs a guide's upgrade, and then the procedure of the hand-back.
+// upgradeAndRemove runs a guide's upgrade commands. It then returns the databases to standalone
+// operation with `ferryman hand-back`, and purges Ferryman.
 func (c *handBackTest) upgradeAndRemove(t *testing.T, upgrade string) {
 	t.Helper()
 	c.verify(t, "before the upgrade")
@@ -110,7 +111,7 @@ func (c *handBackTest) upgradeAndRemove(t *testing.T, upgrade string) {
 	}
 }
 
-// NDB's units and programs both come from Ferryman.
+// Unlike the other engines, NDB gets both its systemd units and its programs from Ferryman.
 func TestNDBGuide(t *testing.T) {
 	s := newNDBCluster(t)
 	create := s.guide(t, "Quick start", 4)

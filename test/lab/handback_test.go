@@ -117,8 +117,8 @@ func (c *handBackTest) startWrites(t *testing.T) {
 	}
 }
 
-// acceptSwitchover makes verify expect all rows so far on the present primary, and excuses the
-// writes that have failed.
+// acceptSwitchover adjusts the expectations after a planned switchover: all rows so far must be on
+// the new primary, and earlier failed writes are ignored.
 func (c *handBackTest) acceptSwitchover(t *testing.T) {
 	t.Helper()
 	primary := harness.PrimaryHost(c.awaitHealthy(t))
@@ -189,7 +189,8 @@ func handBackCommands(t *testing.T) (dryRun, handBack, purge string) {
 	return blocks[0], blocks[1], inSrv + blocks[2]
 }
 
-// handBack follows the manual up to the purge. After the second host, the third has no quorum.
+// handBack runs the manual's `ferryman hand-back` commands on each host, but not the purge. The
+// third host must succeed without a quorum, because the other two have left by then.
 func (c *handBackTest) handBack(t *testing.T, first string) {
 	t.Helper()
 	dryRun, handBack, _ := handBackCommands(t)
@@ -230,8 +231,8 @@ func (s labCluster) bootstrapInstance(t *testing.T, first, others string) {
 
 const noRolloutWaits = "rollout: {canary: 0, minHealthy: 1s}"
 
-// Two clusters share the hosts, as the manual sets them up. Each is handed back under writes, and
-// outlives the package and a reboot.
+// Two clusters share the hosts, as the manual describes. `ferryman hand-back` makes each standalone
+// under writes. The databases must survive the removal of the package and a reboot.
 func TestTwoClustersAreHandedBack(t *testing.T) {
 	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
@@ -299,8 +300,9 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	s.run(t, orders.primary, guideBlocks(t, "operations/hand-back.md", "What changes")[0])
 }
 
-// Redis has Debian's own unit and file. PostgreSQL has its data in the agent's directory, and a
-// unit that cannot start them. The hand-back of the primaries is interrupted by a reboot.
+// `ferryman hand-back` fails halfway on the primaries, whose hosts then reboot. Redis uses Debian's
+// unit and configuration file. PostgreSQL keeps its data in the agent's directory, and its unit
+// cannot start the server without Ferryman.
 func TestHandBackIsInterrupted(t *testing.T) {
 	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
@@ -349,7 +351,8 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	orders.awaitHealthy(t)
 
 	for _, c := range []*handBackTest{cache, orders} {
-		// The database's own files are written before the unit's.
+		// A read-only drop-in directory makes the command fail after it has written the database's
+		// files, but before it has changed the unit.
 		out := s.run(t, c.primary, "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
 			"ferryman hand-back --yes"+c.instanceFlag()+" 2>&1 || :; umount $d")
 		if !strings.Contains(out, "hand-back is incomplete") || !strings.Contains(out, "50-standalone.conf") {
@@ -358,14 +361,16 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 		t.Log(out)
 		c.verify(t, "after the interruption")
 		c.expectNoFailedWrite(t)
-		// A paused replica's host is rebooted too. PostgreSQL's unit has no [Install] section.
+		// The reboot also hits a replica of each paused cluster. Enable the unit on all hosts with
+		// add-wants, because PostgreSQL's has no [Install] section.
 		s.onAll(t, "systemctl add-wants multi-user.target "+c.unit+".service")
 	}
 	s.rebootAll(t, primaries...)
 	for _, c := range []*handBackTest{cache, orders} {
 		c.verify(t, "after a reboot in between")
 		for _, host := range labHosts {
-			// An agent that has restarted may not learn of the hand-back before the quorum is lost.
+			// A rebooted replica needs --force: its agent may not learn of the hand-back before the
+			// quorum is lost.
 			force := map[bool]string{true: " --force"}[host != c.primary && slices.Contains(primaries, host)]
 			t.Log(s.run(t, host, "ferryman hand-back --yes"+force+c.instanceFlag()))
 		}

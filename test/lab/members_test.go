@@ -169,7 +169,7 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	token := m.joinToken(t, stolen)
 	m.lab(t, "kill", stolen)
 	m.lab(t, "kill", away)
-	m.awaitWith(t, harness.Fast, away+" is reported as unreachable", func(r model.Report) error { // or it would replace the revoked voter
+	m.awaitWith(t, harness.Fast, away+" is reported as unreachable", func(r model.Report) error { // otherwise it would be chosen to replace the revoked voter
 		if r.View.Nodes[idOf(r, away)].Reachable {
 			return errors.New("it is still reported as reachable")
 		}
@@ -290,9 +290,11 @@ func (m *membershipTest) awaitExit(t *testing.T, host string) {
 	})
 }
 
-// checkIntruderIgnored runs try, and checks that writes continue and that the cluster has no new
-// member, primary or step for the intruder. A busy machine can change the Raft term, so callers use
-// raftPositionOn to show that the intruder did not.
+// checkIntruderIgnored runs try, an attempt by a revoked host to rejoin. Writes must continue on
+// the same primary, and the intruder must get neither membership nor a step.
+//
+// It does not compare Raft terms, because a busy machine also causes elections. Callers check the
+// intruder's own term with raftPositionOn instead.
 func (m *membershipTest) checkIntruderIgnored(t *testing.T, rec *harness.Recorder, before model.Report, what string, try func()) {
 	t.Helper()
 	began := time.Now()

@@ -103,7 +103,7 @@ func TestNDBAdoption(t *testing.T) {
 		return nil
 	})
 	s.editDesired(t, "#RedoBuffer:", "RedoBuffer:")
-	s.settle(t, "") // mysqld has a version of its own
+	s.settle(t, "") // accept any version, because mysqld's differs from NDB's
 	if after := processes(); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("the adoption changed the processes from %q to %q", before, after)
 	}
@@ -133,8 +133,8 @@ func TestNDBAdoption(t *testing.T) {
 	s.load.verify(t)
 }
 
-// slowDownStart pauses the next starting data node in bursts, for longer than three step deadlines.
-// The node must be left to finish.
+// slowDownStart repeatedly suspends the next data node that starts, so that its start takes longer
+// than three step deadlines. Ferryman must not interrupt the start.
 func (s *ndbCluster) slowDownStart(t *testing.T) {
 	var slow model.Placement
 	r := s.await(t, "a data node is starting", func(r model.Report) error {

@@ -14,8 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBBadInput checks what is refused before a process is touched, and the obstacles to a data
-// node's start.
+// TestNDBBadInput checks that invalid changes are refused without restarting any process, and that
+// Ferryman reports why a data node cannot start.
 func TestNDBBadInput(t *testing.T) {
 	s := newNDBCluster(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})

@@ -10,9 +10,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBRollingRestartBenchmark restarts four data nodes by script, and then by changes of the
-// desired state: one of each group at once, and one at a time. It needs six hosts. Only a long run
-// enforces the ratios, which need an idle machine.
+// TestNDBRollingRestartBenchmark compares a script's rolling restart of four data nodes with
+// Ferryman's. Ferryman first restarts one node of each group at once, and then one node at a time.
+// The test needs six hosts, and an idle machine to stay within the time ratios.
 func TestNDBRollingRestartBenchmark(t *testing.T) {
 	const maxAgentKiB = 45 << 10
 	s := newNDBCluster(t)
@@ -42,7 +42,8 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 	}
 }
 
-// measureRestart applies edits that restart the data nodes, and compares the time with script.
+// measureRestart applies edits that restart the data nodes. It fails if that takes more than
+// maxRatio times the script's duration.
 func (s *ndbCluster) measureRestart(t *testing.T, script time.Duration, maxRatio float64, edits ...string) {
 	before, began := s.settle(t, s.version), time.Now()
 	s.editDesired(t, edits...)

@@ -26,8 +26,8 @@ func TestNDBFailures(t *testing.T) {
 	)
 }
 
-// withoutAgents leaves a data host's agent without a quorum, and then stops it too, each for longer
-// than any lease.
+// withoutAgents checks that NDB keeps accepting writes without agents. It first stops all agents
+// but one data host's, and then that one too. Each period is longer than any lease.
 func (s *ndbCluster) withoutAgents(t *testing.T) {
 	before := pids(s.settle(t, s.version))
 	for _, hosts := range [][]string{{"n1", "n3", "n4"}, {"n2"}} {

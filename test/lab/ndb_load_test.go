@@ -128,7 +128,7 @@ func (l *sqlLoad) snapshot() (committed []commit, failures map[string]int) {
 	return slices.Clone(l.committed), maps.Clone(l.failures)
 }
 
-// forget accepts the loss of commits.
+// forget stops expecting the given commits to be readable.
 func (l *sqlLoad) forget(lost []commit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -58,8 +58,8 @@ func (s *ndbRandomTest) hostFaults() []random.Action {
 	return actions
 }
 
-// partition cuts the link between any two hosts: for less time than NDB needs to notice, or until
-// after its arbitration and Ferryman's restart of the loser.
+// partition cuts the link between two hosts. The cut is either too short for NDB to notice, or
+// lasts until NDB's arbitration has stopped a node and Ferryman has restarted it.
 func (s *ndbRandomTest) partition(t *testing.T, target random.Target) {
 	pair := [][2]int{{0, 1}, {0, 2}, {0, 3}, {1, 2}, {1, 3}, {2, 3}}[target.Choice%6]
 	duration := []time.Duration{2 * ndbDeadAfter, 10 * time.Second}[target.Choice/6]
@@ -70,7 +70,8 @@ func (s *ndbRandomTest) partition(t *testing.T, target random.Target) {
 	s.lab(t, "heal")
 }
 
-// hostReturns boots a host at once after a power failure, later, or once it counts as dead.
+// hostReturns cuts a host's power and boots it again: at once, after a short time, or after
+// Ferryman has declared it dead. No service on another host may restart.
 func (s *ndbRandomTest) hostReturns(t *testing.T, target random.Target) {
 	host := s.hosts()[target.Choice%4]
 	duration := []time.Duration{0, ndbDeadAfter / 2, 3 * ndbDeadAfter / 2}[target.Choice/4]
@@ -119,7 +120,7 @@ func (s *ndbRandomTest) replacedHostReturns(t *testing.T, target random.Target) 
 		return nil
 	})
 	s.join(t, member, *spare)
-	// The clients move now, because the new SQL node serves alone while the other one restarts.
+	// Move the clients now, because only the new SQL node serves while the other one restarts.
 	s.mu.Lock()
 	*place, *spare = *spare, lost
 	s.mu.Unlock()
@@ -142,7 +143,7 @@ func (s *ndbRandomTest) replacedHostReturns(t *testing.T, target random.Target) 
 	s.await(t, lost+" has been removed", removed)
 }
 
-// reinstall makes a spare of a host, which may have been a member before.
+// reinstall wipes a host, which may have been a member, and prepares it as a spare.
 func (s *ndbRandomTest) reinstall(t *testing.T, host string, sql bool) {
 	s.run(t, host, `systemctl disable ferryman || true; systemctl kill --signal=KILL 'ferryman*' || true
 		systemctl stop 'ferryman*'; userdel mysql || true; rm -rf /var/lib/ndb /var/lib/ferryman/*`)

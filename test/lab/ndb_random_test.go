@@ -59,7 +59,8 @@ func TestNDBRandom(t *testing.T) {
 	t.Run("restore", s.restoreAllRows)
 }
 
-// expectNoOutage checks a row that NDB keeps only in memory, and so loses if a node group stops.
+// expectNoOutage checks that the cluster never stopped. It looks for a row that NDB keeps only in
+// memory, and so loses if a whole node group stops.
 func (s *ndbRandomTest) expectNoOutage(t *testing.T) {
 	s.settle(t, s.version)
 	if s.rows(t, s.sqlHosts[0], "canary")[1] {

@@ -11,9 +11,9 @@ import (
 	"ferryman/model"
 )
 
-// TestNDBReplacement loses a host of each kind, and the management host returns once it has been
-// replaced. Clients that follow the health checks must see only temporary errors while the SQL
-// nodes restart for that. It needs six hosts.
+// TestNDBReplacement replaces a lost data host, and then a lost management and SQL host. The old
+// management host boots again after its replacement. The SQL nodes restart meanwhile, and clients
+// that use the health checks must see only temporary errors. The test needs six hosts.
 func TestNDBReplacement(t *testing.T) {
 	s := newNDBCluster(t)
 	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; "+
@@ -33,7 +33,7 @@ func TestNDBReplacement(t *testing.T) {
 				return nil
 			})
 			s.join(t, "n2", successor)
-			if slices.Contains(roles, "management") { // while the data nodes still have the old address
+			if slices.Contains(roles, "management") { // boot the old host while the data nodes still have its address
 				s.await(t, "the management node has moved", func(r model.Report) error {
 					if slices.ContainsFunc(r.State.Topology.OfRole("management"), func(p model.Placement) bool {
 						return p.Host == dead

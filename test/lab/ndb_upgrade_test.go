@@ -37,7 +37,7 @@ func (s *ndbCluster) upgradeByGuide(t *testing.T) {
 	generation := s.currentReport(t).State.Accepted.Document.Generation
 	upgrade = strings.NewReplacer("generation: 1", fmt.Sprint("generation: ", generation),
 		"generation: 2", fmt.Sprint("generation: ", generation+1)).Replace(upgrade)
-	// Only the leader's file counts, so it changes last.
+	// Only the leader's file takes effect, so edit that file last.
 	leader := harness.NameOf(s.currentReport(t), s.currentReport(t).View.Self)
 	for _, h := range labHosts[:4] {
 		if h != leader {
@@ -79,7 +79,7 @@ func (s *ndbCluster) beginUpgrade(t *testing.T) {
 	facts := strings.Fields(s.run(t, "n2", "f=/srv/ndb-"+s.next+".tar.gz; sha256sum <$f; stat -Lc %s $f"))
 	release := fmt.Sprintf("releases:\n  ndb/%[1]s: {archive: {url: 'file:///srv/ndb-%[1]s.tar.gz', sha256: '%s', size: %s}}",
 		s.next, facts[0], facts[2])
-	if s.currentReport(t).State.Topology.Adopted { // it has no release yet, and its mysqld may be newer
+	if s.currentReport(t).State.Topology.Adopted { // an adopted cluster has no release yet, and may have a newer mysqld
 		s.editDesired(t, `\z`, release+"\n", "engine: ndb", "engine: ndb\n  version: "+s.next,
 			"    sql:\n", "    sql:\n      version: host\n")
 		return
@@ -90,8 +90,8 @@ func (s *ndbCluster) beginUpgrade(t *testing.T) {
 // An ndbFault happens while a node is down for its update.
 type ndbFault func(t *testing.T, r model.Report, updating model.Placement)
 
-// upgradeWithFaults follows an upgrade to its end. In each role, the nth fault hits the update of
-// the nth node.
+// upgradeWithFaults waits for an upgrade to finish, and injects faults meanwhile. In each role, the
+// nth fault happens during the update of the nth node.
 func (s *ndbCluster) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
 	hit := map[int]bool{}
 	for _, role := range []string{"management", "data", "sql"} {
@@ -156,7 +156,7 @@ func (s *ndbCluster) killManagementNode(t *testing.T, _ model.Report, updating m
 
 func (s *ndbCluster) killDataHost(t *testing.T, _ model.Report, updating model.Placement) {
 	victim := "n3"
-	if updating.Role == "data" { // nothing could survive the loss of its peer
+	if updating.Role == "data" { // killing its peer instead would stop the whole node group
 		victim = updating.Host
 	}
 	s.lab(t, "kill", victim)

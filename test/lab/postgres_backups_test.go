@@ -50,7 +50,8 @@ func (s backupTest) repository() model.Repository {
 		Bucket: s3test.Bucket, Prefix: "pg", PathStyle: true}}
 }
 
-// backupsBlock returns a script that adds the block, with more keys, to the first desired state.
+// backupsBlock returns a script that adds a backups section to the first desired state. more holds
+// additional keys for that section.
 func (s backupTest) backupsBlock(more string) string {
 	return fmt.Sprintf("echo 'backups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, prefix: pg, "+
 		"pathStyle: true}}%s}' >>/etc/ferryman/desired.yaml\n", s.s3.Endpoint, s3test.Region, s3test.Bucket, more)
@@ -202,7 +203,8 @@ func (s backupTest) killDuringBackup(t *testing.T) {
 		return len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 	killed()
-	// A backup is named after its start, and would keep the name if it were resumed.
+	// A backup's name is its start time, so a resumed backup would have a name from before the
+	// kill.
 	killedAt := s.run(t, harness.PrimaryHost(before), "date -r /shared/killed +%Y%m%d-%H%M%S")
 	if id := s.currentReport(t).State.Backups.Catalog.Newest().ID; strings.TrimSuffix(id, "F") <= killedAt {
 		t.Errorf("backup %s shares its files with the attempt that was killed at %s", id, killedAt)

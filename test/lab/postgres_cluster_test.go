@@ -81,8 +81,8 @@ func (s postgresCluster) token(t *testing.T) string {
 	return s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'")
 }
 
-// bootstrap runs every on all hosts at once, first on the first host, and others on each remaining
-// host.
+// bootstrap runs three scripts: every on all hosts at once, then first on the first host, and then
+// others on each remaining host.
 func (s postgresCluster) bootstrap(t *testing.T, every, first, others string) {
 	t.Helper()
 	out, failed := make([]string, len(labHosts)), make([]error, len(labHosts))

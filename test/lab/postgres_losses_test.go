@@ -86,15 +86,16 @@ func (s postgresCluster) loseAllHosts(t *testing.T, rec *harness.Recorder) {
 	t.Logf("all hosts were lost, the primary is %s: no write was acknowledged for %s", harness.PrimaryHost(after), s.gapSince(rec, at))
 }
 
-// powerOffInTurn powers off the standbys and then the primary, each with writes that the previous
-// one lacks. The primary boots 15 s after the standbys, which postgresql.service starts by itself.
+// powerOffInTurn powers off the standbys and then the primary, so that each host has writes that
+// the previous one lacks. The standbys boot first, and postgresql.service starts their servers. The
+// primary boots 15 s later, and no committed row may be lost.
 func (s postgresCluster) powerOffInTurn(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	primary, standbys := harness.PrimaryHost(before), harness.Replicas(before)
 	s.lab(t, "kill", standbys[0])
 	rec.AwaitWriteAfterLease(t)
 	s.lab(t, "kill", standbys[1])
-	rec.AwaitWrite(t) // the lease outlasts the quorum
+	rec.AwaitWrite(t) // the quorum is lost, but the lease has not expired yet
 	s.lab(t, "kill", primary)
 	for _, host := range standbys {
 		s.lab(t, "start", host)
@@ -111,7 +112,8 @@ func (s postgresCluster) powerOffInTurn(t *testing.T, rec *harness.Recorder) {
 	}
 }
 
-// bootWithTypo adds a typo to the configuration of every running agent, and then cuts the power.
+// bootWithTypo adds a typo to the configuration of every running agent, and then power-cycles all
+// hosts. The cluster must recover nevertheless.
 func (s postgresCluster) bootWithTypo(t *testing.T, rec *harness.Recorder) {
 	const file = "/etc/ferryman/agent.d/typo.yaml"
 	for _, host := range labHosts {
@@ -155,8 +157,8 @@ func (s postgresCluster) failRewind(t *testing.T, rec *harness.Recorder) {
 // withLongQueries lets queries on a standby block WAL replay indefinitely.
 const withLongQueries = synchronous + ", parameters: {max_standby_streaming_delay: '-1'}"
 
-// losePrimaryWithBlockedReplay loses the primary's host, and then a postmaster, while no standby
-// replays.
+// losePrimaryWithBlockedReplay blocks WAL replay on all standbys during two faults: the loss of the
+// primary's host, and a kill of the new primary's postmaster.
 func (s postgresCluster) losePrimaryWithBlockedReplay(t *testing.T, rec *harness.Recorder) {
 	s.blockReplay(t, "first-report")
 	s.losePrimaryHost(t, rec)

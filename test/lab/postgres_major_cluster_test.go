@@ -119,8 +119,9 @@ func (m *majorTest) written() []int {
 	return slices.Clone(m.acknowledged)
 }
 
-// settledVersion returns the version of all nodes but the reserve, or an error unless they all
-// serve and the cluster has nothing to do without an operator.
+// settledVersion returns the version that all nodes run, except the reserve: the replica that stays
+// on the old version to allow an undo. It returns an error if a node is not serving, or if the
+// cluster has work left that needs no operator.
 func settledVersion(r model.Report) (version string, err error) {
 	s, major := r.State, r.State.Major
 	awaitsOperator := major.In(model.MajorFailed) || major.In(model.MajorRehearsed) && major.Approved.IsZero()

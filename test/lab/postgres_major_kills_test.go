@@ -13,8 +13,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// likePGDG has Debian's programs run in the units and directories of PGDG's packages for RHEL. The
-// data directory of n1 and the WAL of n2 are mount points.
+// likePGDG is a script that runs Debian's programs with the units and directories of the RHEL
+// packages from postgresql.org (PGDG). The data directory of n1 and the WAL of n2 are mount points.
 var likePGDG = `
 apt-get install -y --no-upgrade postgresql-15 ./ferryman_*.deb
 pg_dropcluster --stop 15 main
@@ -169,8 +169,9 @@ func (m *majorTest) proceed(t *testing.T, r model.Report) {
 	}
 }
 
-// relocateLikePGDG expects the data to stay where they have a mount point, and the new version's
-// own unit to start them after a hand-back.
+// relocateLikePGDG runs `ferryman relocate`, which must leave data directories with a mount point
+// in place. After `ferryman hand-back` and a reboot, the new version's own unit must start each
+// server.
 func (m *majorTest) relocateLikePGDG(t *testing.T) {
 	m.ferryman(t, "n1", "rollout release-reserve --yes")
 	m.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))

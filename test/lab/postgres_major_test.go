@@ -87,7 +87,8 @@ func TestMajorUpgradeGuide(t *testing.T) {
 	)
 }
 
-// expectNoClientError relies on pgbench, which ends a client at its first error.
+// expectNoClientError checks that pgbench is still running and has logged no error. pgbench aborts
+// a client at its first error.
 func (g majorGuide) expectNoClientError(t *testing.T) {
 	t.Helper()
 	out := g.run(t, "n1", "journalctl -q -o cat -u pgbench; systemctl is-active pgbench || true")
@@ -119,7 +120,8 @@ func (g majorGuide) runRehearsal(t *testing.T) {
 	g.expectNoClientError(t)
 }
 
-// checkExtensionsAndDisks checks what the primary has kept through a change of version.
+// checkExtensionsAndDisks checks that the primary's extensions, WAL volume and tablespace have
+// survived a change of major version, and that a new backup was taken.
 func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r model.Report, major string) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
@@ -163,7 +165,8 @@ func (g majorGuide) removeOldVersion(t *testing.T) {
 	g.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))
 	host := harness.Replicas(g.awaitSettled(t, g.next))[0]
 
-	// The command is killed once it has renamed the directories. Nothing may start then.
+	// Kill `ferryman relocate` after it has renamed the directories. In that state, neither the
+	// agent nor a server may start.
 	g.run(t, host, `printf '#!/bin/sh\n[ -e /etc/postgresql/15/main ] || exec kill -KILL $PPID\nexec /bin/systemctl "$@"\n' \
 		>/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl
 		! ferryman relocate --yes; rm /usr/local/bin/systemctl; test -e /etc/ferryman/relocating`)

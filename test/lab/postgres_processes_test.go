@@ -149,7 +149,7 @@ func (s postgresCluster) slowDownRecovery(t *testing.T, rec *harness.Recorder) {
 		resume()
 	}
 	s.awaitOutput(t, host, "status", "is replaying")
-	startup := s.run(t, host, // the status reports recovery just before this process exists
+	startup := s.run(t, host, // poll, because the status reports recovery before this process exists
 		`timeout 60 sh -c "until pgrep -f '^postgres: .*startup'; do sleep 0.1; done"`)
 	start, began := s.unitProperty(t, host, instance, "InvocationID"), time.Now()
 	s.await(t, "the recovery outlasts three leases", harness.Holds(func(r model.Report) bool {

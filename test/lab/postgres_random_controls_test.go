@@ -116,7 +116,8 @@ func (s postgresCluster) scheduledSwitchover(t *testing.T, on random.Target) {
 	s.await(t, to+" is the primary", harness.PrimaryIs(to))
 }
 
-// losePrimaryWithApplyDelay leaves a delayed replica as the only one that can confirm commits.
+// losePrimaryWithApplyDelay loses the primary while one replica has recovery_min_apply_delay set.
+// After the failover, only that delayed replica can confirm commits.
 func (s postgresCluster) losePrimaryWithApplyDelay(t *testing.T, on random.Target) {
 	s.mustSQL(t, on.Replica, "alter system set recovery_min_apply_delay = '1h'", reloadConfig)
 	s.awaitSQL(t, on.Replica, "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5000")

@@ -26,8 +26,9 @@ func (s postgresCluster) faults() []random.Action {
 		{Name: "cut-one-link", Do: s.cutOneLink},
 		{Name: "stall-replicas", Do: s.stallReplicas},
 		{Name: "power-cycle", Do: func(t *testing.T, _ random.Target) { s.powerCycle(t) }},
-		// Without a working archive, the copy and the cluster take the same timeline ID.
-		// Archiving then needs an operator, as in TestManagedBackupWithTimelineOfACopy.
+		// Without a working WAL archive, the promoted copy and the cluster would choose the same
+		// timeline ID. Archiving would then need an operator, as in
+		// TestManagedBackupWithTimelineOfACopy.
 		{Name: "promote-scratch-copy", Do: s.promoteScratchCopy,
 			Conflicts: []string{"failing-archive", "slow-restore"}},
 		{Name: "promote-replica", Do: s.promoteReplica},
@@ -47,8 +48,9 @@ func (s postgresCluster) switchover(t *testing.T, on random.Target) {
 	s.mustSQL(t, to, "select pg_current_xact_id()") // fails during recovery
 }
 
-// killSubtransactions crashes the primary after a checkpoint whose snapshot has overflowed.
-// A standby that starts from such a checkpoint accepts no connections.
+// killSubtransactions crashes the primary after a checkpoint taken while a transaction had
+// overflowed its subtransaction cache. A standby that starts from such a checkpoint accepts no
+// connections.
 func (s postgresCluster) killSubtransactions(t *testing.T, on random.Target) {
 	s.put(t, on.Primary, map[string]string{"/srv/subtransactions.sql": `begin;
 		create table nested (n int);
@@ -62,7 +64,8 @@ func (s postgresCluster) killSubtransactions(t *testing.T, on random.Target) {
 	s.run(t, on.Primary, "kill -9 "+s.mustSQL(t, on.Primary, "checkpoint", "select pid"+locks))
 }
 
-// losePrimaryInBulkLoad uses large records, so that the replicas' WAL probably ends inside one.
+// losePrimaryInBulkLoad loses the primary while it writes large WAL records, so that the replicas'
+// WAL probably ends in the middle of a record.
 func (s postgresCluster) losePrimaryInBulkLoad(t *testing.T, on random.Target) {
 	start := s.mustSQL(t, on.Primary, "select pg_current_wal_lsn()")
 	defer s.inBackground(t, on.Primary, "load", `psql -c "select pg_sleep(0.02),
@@ -80,9 +83,11 @@ func (s postgresCluster) stallReplicas(t *testing.T, on random.Target) {
 	time.Sleep(detectionTime) // the duration of the fault
 }
 
-// promoteScratchCopy puts a foreign timeline into the archive before all nodes restart.
+// promoteScratchCopy promotes an unmanaged copy of the primary, which archives a timeline that is
+// not the cluster's. All hosts then restart, and none may switch to that timeline.
 func (s postgresCluster) promoteScratchCopy(t *testing.T, on random.Target) {
-	// The archive may already have a stray timeline, which the copy could not follow.
+	// Keep the copy on its current timeline. The archive may already have one from an earlier copy,
+	// which this copy could not switch to.
 	remove := s.startScratchCopy(t, on.Primary, `touch standby.signal
 		echo recovery_target_timeline=current >>postgresql.conf
 		sed '/^ssl/d; s|pgbackrest|& --pg1-path=/tmp/scratch|' \

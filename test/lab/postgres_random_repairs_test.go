@@ -39,7 +39,8 @@ func (s postgresCluster) disturbReplica(t *testing.T, on random.Target, script s
 	t.Helper()
 	started := s.mustSQL(t, on.Replica, "select "+startTime)
 	s.run(t, on.Replica, script)
-	// Three starts precede a clone, and after many recent restarts each waits for up to a minute.
+	// Ferryman tries three starts before it clones a replica. After many recent restarts, it delays
+	// each start by up to a minute.
 	harness.Wait{Timeout: 5 * time.Minute, Interval: harness.Slow.Interval}.Until(t, on.Replica+" runs a new standby", func() error {
 		if out := s.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); out != "t" {
 			return errors.New(out)

@@ -87,7 +87,8 @@ func (s postgresCluster) edit(edit func(*model.Document)) actionFunc {
 	return func(t *testing.T, _ random.Target) { s.editDesired(t, edit) }
 }
 
-// roleDefault stands in for a cluster-wide default, but spares the test's own sessions.
+// roleDefault returns an action that sets a parameter for the agents' role. That simulates a
+// cluster-wide default without affecting the test's own sessions.
 func (s postgresCluster) roleDefault(name, parameter, value string) random.Action {
 	return random.Action{
 		Name:   name,

@@ -89,7 +89,8 @@ func (s postgresCluster) startScratchCopy(t *testing.T, host, prepare string) (r
 		asPostgres+pgBin+"pg_ctl -D /tmp/scratch stop; rm -r /tmp/scratch")
 }
 
-// startBaseBackup checks that other tools see the primary, and a copy of it, as a primary.
+// startBaseBackup starts a server from a base backup of the primary, and checks that it accepts
+// writes. pg_lsclusters must not show the primary as being in recovery either.
 func (s postgresCluster) startBaseBackup(t *testing.T, on random.Target) {
 	defer s.startScratchCopy(t, on.Primary, "")()
 	s.run(t, on.Primary, "timeout 30 "+scratchSQL+"'create table only_in_copy ()'")

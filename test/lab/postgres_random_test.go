@@ -86,13 +86,14 @@ func (s postgresCluster) actions() []random.Action {
 	return actions
 }
 
-// hostFaults are too slow for the run with the default seed, and have a stage of their own.
+// hostFaults returns the faults of host names, addresses and disks. They are too slow for the
+// default run, and have their own CI stage.
 func (s postgresCluster) hostFaults() []random.Action {
 	actions := hostFaults{
 		labCluster: s.labCluster, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
 		copyConfig: `database: {engine: postgresql, address: "ADDRESS:5433", data_dir: /shared/copy/db, program: ` +
 			pgBin + `postgres}`,
-		// The clients' rows would fit in the current WAL segment.
+		// The clients' rows alone would fit in the current WAL segment, and need no more space.
 		grow: func(primary string) {
 			s.sql(primary, "create table ballast as select generate_series(1, 100000); drop table ballast; checkpoint")
 		},
@@ -162,7 +163,8 @@ type appClient struct {
 }
 
 func (c *appClient) Write(ctx context.Context, row int64) error {
-	// The function keeps standbys from logging every refusal.
+	// try_write returns false on a standby instead of failing, which keeps errors out of the server
+	// log.
 	results, err := c.exec(ctx, fmt.Sprintf("select try_write(%d)", row))
 	if err == nil && string(results[0].Rows[0][0]) != "t" {
 		return errors.New("server is read-only")

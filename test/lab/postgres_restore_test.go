@@ -32,7 +32,8 @@ func (s postgresCluster) restoreToPointInTime(t *testing.T) {
 			t.Errorf("the previous data of %s were not preserved", h)
 		}
 	}
-	// The recovery target must not stop the node when it later runs as a standby.
+	// Switch over, to check that the restore's recovery target does not stop WAL replay when the
+	// restored node runs as a standby.
 	next := harness.Replicas(after)[0]
 	s.run(t, host, "ferryman switchover --yes "+next)
 	s.mustSQL(t, next, "insert into precious values (2)")

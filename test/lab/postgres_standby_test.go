@@ -78,7 +78,8 @@ func acceptsWrites(r model.Report) bool {
 	return r.State.Primary.Epoch > 0 && r.AssessWrites().Status == model.WritesAvailable
 }
 
-// insert adds a row on the primary of a host's cluster, and returns the report that named it.
+// insert adds a row on the primary of a host's cluster, and returns the report in which it found
+// that primary.
 func (s *standbyTest) insert(t *testing.T, host string, n int) model.Report {
 	t.Helper()
 	r := s.awaitOn(t, host, "writes are available", acceptsWrites)

@@ -99,8 +99,9 @@ func (s postgresCluster) switchOverWithStuckBackend(t *testing.T, rec *harness.R
 // receivers.
 const withStreams = synchronous + ", parameters: {wal_level: logical, wal_sender_timeout: '0'}"
 
-// switchOverWithStuckReceiver switches over while a program receives WAL and confirms none. A
-// shutdown waits for a physical receiver after its checkpoint, and for a logical one before.
+// switchOverWithStuckReceiver switches over while pg_receivewal or pg_recvlogical is suspended and
+// confirms no WAL. PostgreSQL's shutdown waits for a physical receiver after the shutdown
+// checkpoint, and for a logical receiver before it.
 func (s postgresCluster) switchOverWithStuckReceiver(t *testing.T, rec *harness.Recorder) {
 	for _, receiver := range []string{
 		"pg_receivewal --no-loop --directory=$(runuser -u postgres -- mktemp -d)",

@@ -51,7 +51,7 @@ func (s postgresCluster) runOnEach(t *testing.T, block string) {
 const clientTables = "create table ferryman_demo (k text primary key, v text); create table kept (n int)"
 
 // bootstrapOlderVersion follows docs/postgresql/manual-setup.md, but keeps the older package. Each
-// host runs more before its agent starts.
+// host runs the script more before its agent starts.
 func (s postgresCluster) bootstrapOlderVersion(t *testing.T, more string) {
 	t.Helper()
 	page := setupGuide(t, "New cluster")
@@ -332,7 +332,8 @@ func (m minorTest) checkRolledBack(t *testing.T, rec *harness.Recorder, version,
 	}
 }
 
-// majorPackage offers an empty postgresql-17: Debian 12 has none, and it is never installed.
+// majorPackage checks that a postgresql-17 package is refused. Debian 12 has none, so it offers an
+// empty one, which is never installed.
 func (m minorTest) majorPackage(t *testing.T, _ *harness.Recorder) {
 	m.runOnEach(t, `echo postgresql-17 >>/etc/ferryman/packages
 		mkdir -p major/17/DEBIAN; cd major

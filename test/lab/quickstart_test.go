@@ -27,13 +27,15 @@ func (s labCluster) installPackages(t *testing.T, command string) {
 	s.onAll(t, inSrv+command)
 }
 
-// runBlock runs a block of a guide, whose commands may wait for the cluster without a time limit.
+// runBlock runs a code block of a guide. It adds a timeout, because the guide's commands may wait
+// for the cluster indefinitely.
 func (s labCluster) runBlock(t *testing.T, host, block string) {
 	t.Helper()
 	t.Logf("%s:\n%s", host, s.lab(t, "exec", host, "timeout", "600", "sh", "-euc", inSrv+block))
 }
 
-// quickStart runs first on n1, and on each other host its command with one of the tokens.
+// quickStart runs the script first on n1, which prints join tokens. It then runs other(host) on
+// each remaining host, with one token as input.
 func (s labCluster) quickStart(t *testing.T, first string, other func(host string) string) {
 	t.Helper()
 	s.runBlock(t, "n1", "exec >/root/tokens\n"+first)

@@ -29,18 +29,20 @@ type hostFaults struct {
 	// copyConfig configures a service in /shared/copy/db, on a free port.
 	copyConfig string
 
-	// An engine with a primary sets port, and grow if its clients would not exhaust a full disk.
+	// Only an engine with a primary sets port. It also sets grow, which writes bulk data, if its
+	// clients write too little to notice a full disk.
 	port string
 	grow func(primary string)
 
-	// NDB sets roleHosts, which returns the members. Its services keep their addresses, and are
-	// not restarted without DNS, because the manual rules out both.
+	// Only NDB sets roleHosts, which returns the members. The tests neither change the addresses of
+	// NDB's services nor restart them without DNS, because the manual forbids both.
 	roleHosts func() []string
 }
 
 func (f hostFaults) actions() []random.Action {
-	// With a primary, slow-dns hits a replica. NDB's processes keep running while their agents
-	// restart.
+	// Which actions may interrupt writes depends on the engine. With a primary, the host that
+	// slow-dns powers off is only a replica. With NDB, restarting the agents leaves the database
+	// processes running.
 	hostLoss, restart := random.Task, random.Fault
 	if !f.hasPrimary() {
 		hostLoss, restart = random.Fault, random.Task
@@ -83,7 +85,7 @@ func (f hostFaults) healthy(r model.Report) error {
 	return checkHealthy(r)
 }
 
-// repairWait outlasts the delays between repairs.
+// repairWait is longer than Ferryman's delays between repair attempts.
 var repairWait = harness.Wait{Timeout: 3 * time.Minute, Interval: harness.Slow.Interval}
 
 func (f hostFaults) settle(t *testing.T) model.Report {
@@ -91,8 +93,8 @@ func (f hostFaults) settle(t *testing.T) model.Report {
 	return f.awaitWith(t, repairWait, "the cluster is healthy", f.healthy)
 }
 
-// restarting runs do, which restarts the agents of hosts. It waits for their first reports, so that
-// a later one cannot describe the time before.
+// restarting runs do, which must restart the agents on hosts. It then waits until each new agent
+// has reported, so that later checks do not see a status from before the restart.
 func (f hostFaults) restarting(t *testing.T, hosts []string, do func()) {
 	t.Helper()
 	before := f.currentReport(t)
@@ -183,7 +185,8 @@ func (f hostFaults) dnsOutage(t *testing.T, on random.Target) {
 	}))
 }
 
-// powerCycleAndSwitchOver has one server listen on its name, which it has to resolve at its start.
+// powerCycleAndSwitchOver power-cycles all hosts and switches over. One replica is configured to
+// listen on its host name, which it must resolve when it starts.
 func (f hostFaults) powerCycleAndSwitchOver(t *testing.T, on random.Target) {
 	const file = "/etc/ferryman/agent.d/zz-listen.yaml"
 	f.put(t, on.Replica, map[string]string{file: `database: {listen: "NAME:` + f.port + "\"}\n"})

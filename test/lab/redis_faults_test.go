@@ -12,8 +12,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// corruptReplica damages a replica's files after a log rotation. The agent must find that out
-// without access to the journal.
+// corruptReplica rotates a replica's server log and corrupts its data files. The agent must
+// diagnose the corruption, although it cannot read the systemd journal.
 func (s redisCluster) corruptReplica(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
@@ -35,7 +35,8 @@ systemctl start ferryman`)
 	s.awaitHealthy(t)
 }
 
-// pausePrimary pauses the primary's clients for longer than a hung primary would survive.
+// pausePrimary runs CLIENT PAUSE on the primary for longer than Ferryman tolerates a hung primary.
+// The primary must be neither replaced nor restarted.
 func (s redisCluster) pausePrimary(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)

@@ -65,8 +65,8 @@ func (p *releaseTest) checkRefusedOnAll(t *testing.T, since uint64, engine, word
 	}
 }
 
-// awaitBlocked waits until a preflight check blocks the rollout on each host, with the text that
-// hosts maps it to.
+// awaitBlocked waits until a preflight check blocks the rollout on each of the hosts. hosts maps
+// each name to a text that the reason must contain.
 func (p *releaseTest) awaitBlocked(t *testing.T, hosts map[string]string) (out string) {
 	t.Helper()
 	p.awaitPublished(t, "the rollout is blocked", func(r model.Report) error {

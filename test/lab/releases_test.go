@@ -65,7 +65,7 @@ releases:
 	p.run(t, "api", "cd /etc/ferryman && ferryman desired sign --key release desired.yaml >next.json && mv next.json desired.json")
 }
 
-// awaitPublished waits until the rollout is that of the last published generation and the report
+// awaitPublished waits until the rollout of the last published generation has begun and the report
 // satisfies f.
 func (p *releaseTest) awaitPublished(t *testing.T, what string, f harness.Condition) model.Report {
 	t.Helper()

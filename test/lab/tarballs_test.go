@@ -637,8 +637,8 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 	p.run(t, host, "systemctl stop stray")
 }
 
-// rebootReplicaHost reboots the replica with the fewest starts. The one that tried the broken
-// release would back off before its next start.
+// rebootReplicaHost reboots the replica whose database has started least often. On the replica that
+// tried the broken release, the agent would delay the next start.
 func (p *tarballTest) rebootReplicaHost(t *testing.T, _ *harness.Recorder) {
 	before := p.awaitHealthy(t)
 	started := p.database.startCounts(t)

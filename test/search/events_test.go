@@ -43,7 +43,7 @@ func desired(version, value string) event {
 			c.excuseMajorChange(version)
 		}
 		if value == badValue && c.format < model.FormatOperations {
-			c.excuses |= mayQuarantine // older agents apply the rollback that way
+			c.excuses |= mayQuarantine // in the older format, this rollback quarantines the release
 		}
 		if isOneWay(version) {
 			c.excuses |= mayNeedOperator | mayHalt
@@ -142,7 +142,8 @@ func (c *cluster) lag(writes int, servers ...*server) bool {
 	return true
 }
 
-// The excuses that a fault gives wherever it strikes. See disturb for those of an updated node.
+// The outcomes that a transient or lasting fault makes acceptable on any node. See disturb for the
+// additional ones on a node that a rollout has updated.
 const (
 	transient = mayFailOver
 	lasting   = transient | mayNeedOperator
@@ -155,8 +156,9 @@ func (c *cluster) isUpdated(n int) bool {
 		slices.ContainsFunc(r.Part(model.PartDatabase).Carried, func(u model.Carried) bool { return u.Node == names[n] }))
 }
 
-// disturb records a fault of node n. Ferryman cannot tell whether a new release has caused the
-// faults of an updated node, but must not blame it for the first one.
+// disturb records a fault on node n. Ferryman cannot tell whether a new release has caused the
+// faults of an updated node. It may blame the release from the second such fault on, but not for
+// the first.
 func (c *cluster) disturb(n int) {
 	if !c.isUpdated(n) {
 		return
@@ -167,8 +169,8 @@ func (c *cluster) disturb(n int) {
 	c.excuses |= updateDisturbed
 }
 
-// blameBrokenHosts excuses the failure of a rollout that has updated a host with a lasting fault,
-// or cannot stage or check its release there.
+// blameBrokenHosts allows the rollout to fail if a host has a lasting fault, and has either been
+// updated already or cannot stage or check the release.
 func (c *cluster) blameBrokenHosts() {
 	for _, n := range nodes {
 		h := &c.hosts[n]
@@ -195,7 +197,7 @@ var (
 	})
 	hostFailures = onEachNode("%s fails", lasting, func(c *cluster, n int) bool { return c.powerOff(n, 0) })
 	agentOutages = onEachNode("the agent on %s is down for 30 s", transient, (*cluster).stopAgent)
-	// Failsafe keeps the primary serving, so these excuse no failover.
+	// Failsafe keeps the primary serving without a quorum, so these events must cause no failover.
 	quorumLosses = []event{{"the replicas' agents are down for 30 s", 0, func(c *cluster) bool {
 		for _, n := range nodes {
 			if names[n] != c.state.Primary.Node {
@@ -205,7 +207,7 @@ var (
 		return true
 	}}}
 	laggingReplicas = onEachNode("%s lags by a write", 0, func(c *cluster, n int) bool { return c.lag(1, &c.servers[n-1]) })
-	// Both replicas lag only if replication is asynchronous.
+	// Both replicas can lag at once only if replication is asynchronous.
 	laggingPairs     = slices.Concat(pairsLagging(maxLag), pairsLagging(maxLag+1))
 	primaryFailure   = []event{{"the primary fails", lasting, func(c *cluster) bool { return c.powerOff(c.primary().node, 0) }}}
 	laggingFailovers = onEachNode("the primary fails while %s lags", lasting, func(c *cluster, n int) bool {
@@ -280,7 +282,8 @@ var (
 		return c.primary().writable && c.runCommand("pause") == nil &&
 			c.runCommand("resume --authoritative "+string(c.state.Primary.Node)) == nil
 	}}}
-	// Three versions are in play once every server has version 2 and that rollout is still open.
+	// This event leaves three versions in use: the old one, the one being rolled out, and a new
+	// one.
 	lateThirdVersion = []event{{"publish version 3 before the rollout of version 2 ends", 0, func(c *cluster) bool {
 		for s := range c.all {
 			if s.selected.Version != "2" {
@@ -299,7 +302,7 @@ var (
 		return true
 	}}}
 	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
-		if m := c.state.Major; m != nil && m.Undo != nil { // it still names the version that is undone
+		if m := c.state.Major; m != nil && m.Undo != nil { // the desired state still names the undone version
 			c.excuses |= mayNeedOperator | mayHalt
 		}
 		c.publish(func(d *model.Document) { d.Agent.RestartGeneration++ })
@@ -319,8 +322,8 @@ func pairsLagging(writes int) []event {
 	})
 }
 
-// closeWindow gives the cluster a maintenance window that has just ended. It opens again after more
-// than the progress deadline. To the planner this is as if time had passed.
+// closeWindow simulates the end of a maintenance window, by giving the cluster a window that has
+// just closed. The window reopens only after the rollout's progress deadline would have expired.
 func (c *cluster) closeWindow() bool {
 	const closed = 8 * time.Minute
 	accepted, end := *c.state.Accepted, c.now.Sub(origin).Truncate(time.Second)

@@ -19,7 +19,7 @@ const (
 
 // An explorer searches one scenario.
 type explorer struct {
-	reached map[key]bool // the states of the current level, whose futures have been checked
+	reached map[key]bool // the states of the current search level whose successors are checked
 	rescued map[key]bool // the states after a remedy that are known to converge
 	pending []*cluster   // states of the current level in which steps finished in another order
 	level   []*cluster   // the states in reached, if another level follows
@@ -41,7 +41,8 @@ func explore(s setup, sets [][]event) *explorer {
 		return x
 	}
 	c.sleep(2 * time.Hour)
-	// A short history makes every transition cheaper. Only the promotion matters later.
+	// Drop all steps but the promotion from the step history. No other is needed later, and a short
+	// history makes every transition cheaper.
 	c.state.Ledger = slices.DeleteFunc(c.state.Ledger, func(st model.Step) bool { return st.Op != model.OpPromote })
 	c.trace, c.began, c.state.Events = nil, c.now, nil
 	x.level = []*cluster{&c}
@@ -110,8 +111,8 @@ type ending int
 
 const (
 	converged ending = iota
-	stalled          // in a terminal cycle of states
-	merged           // into a path that has been checked
+	stalled          // the path only repeats its own states
+	merged           // the path has joined one that was already checked
 	failed
 )
 
@@ -139,7 +140,7 @@ func (x *explorer) advance(c *cluster, visit func(key) bool) ending {
 		case quiet >= stallTime || repeats > maxRepeats:
 			return stalled
 		case c.state.Switchover != nil && c.now.Sub(c.state.Switchover.Began) < 5*time.Second:
-			c.sleep(time.Second) // a longer pause would exceed the write budget
+			c.sleep(time.Second) // a longer sleep would exceed the switchover's allowed write downtime
 		default:
 			c.sleep(min(max(quiet/2, time.Second), 90*time.Second))
 		}
@@ -147,8 +148,9 @@ func (x *explorer) advance(c *cluster, visit func(key) bool) ending {
 	return failed
 }
 
-// rescue looks for named remedies that make a stalled cluster converge. It returns nil if there are
-// any, and otherwise the failure. Earlier holds the stalls from which remedies have led to c.
+// rescue tries the remedies that the waits of a stalled cluster name. It returns nil if one leads
+// to convergence, and otherwise the failed state. earlier lists the stalled states that preceded c,
+// to detect remedies that go in circles.
 func (x *explorer) rescue(c *cluster, earlier []key) (stuck *cluster) {
 	remedies := c.remedies()
 	switch k := c.key(); {

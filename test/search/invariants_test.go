@@ -60,8 +60,9 @@ func (c *cluster) checkRollout(before *model.State) {
 	}
 }
 
-// checkFailover checks the choice of a failover, and gives up the writes that it may lose. Consent
-// lifts the limit on the loss, but only a named node may win against a more advanced replica.
+// checkFailover checks which node a failover chose, and stops expecting the writes that it may
+// lose. An operator's consent lifts the limit on data loss. A more advanced replica may be passed
+// over only if the operator has named the node to promote.
 func (c *cluster) checkFailover(before *model.State) {
 	f, winner := before.Failover, c.primary()
 	lost := c.missing(winner)
@@ -209,8 +210,8 @@ func (c *cluster) checkConverged() {
 	}
 }
 
-// checkStalled checks that a cluster which makes no more progress is right to need an operator,
-// and that one broken host has not cost it its primary.
+// checkStalled checks a cluster that makes no more progress. An injected event must justify its
+// need for an operator, and a single broken host must not leave it without a writable primary.
 func (c *cluster) checkStalled() {
 	if c.excuses&mayNeedOperator == 0 && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(model.MajorFailed)) {
 		c.failStalled("an operator is needed without cause")
@@ -226,21 +227,23 @@ func (c *cluster) checkStalled() {
 		writable, candidate = writable || s.writable, candidate || c.couldTakeOver(s)
 	}
 	held := c.state.Frozen != nil || c.state.Unmanaged != nil
-	// After an undo, no clone is known to have every write until it has become synchronous.
+	// After an undo, a re-cloned replica is no failover candidate until it is synchronous, because
+	// only then is it known to have every write.
 	candidate = candidate && !(c.state.Major.In(model.MajorUndone) && c.state.Primary.SyncReplicas == 0)
 	if !writable && candidate && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
 		c.failStalled("an outage does not escalate")
 	}
-	// A freeze may keep the replicas from being cloned after an undo, but not from being started.
+	// A major upgrade must not leave commits blocked, even in a frozen cluster. The exception is
+	// after an undo, when a freeze may keep the replicas from being re-cloned.
 	if m := c.state.Major; m != nil && !m.In(model.MajorUndone) && broken == 0 && c.state.Unmanaged == nil &&
 		c.excuses&mayBeDown == 0 && !c.manual && (!writable || c.required && len(c.replicasOf(c.primary())) == 0) {
 		c.failStalled("a major upgrade leaves commits blocked")
 	}
 }
 
-// couldTakeOver reports whether s is intact and has the writes that must be kept. With roles
-// it must be the management server, without which no other can start, and a working host must have
-// a copy of the data.
+// couldTakeOver reports whether s could restore service: it is intact and has the writes that must
+// be kept. In a setup with roles, s must be the management server, which the others need to start,
+// and a working host must have the data.
 func (c *cluster) couldTakeOver(s *server) bool {
 	h, history := &c.hosts[s.node], c.state.Primary.History
 	hasCopy := func(o *server) bool { return o.initialised && !c.hosts[o.node].agentDown }

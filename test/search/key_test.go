@@ -7,8 +7,9 @@ import (
 	"ferryman/model"
 )
 
-// A key is the hash of what distinguishes a state. Counters that grow without bound, such as epochs
-// and step IDs, enter it only by comparison, so that a loop of retries repeats its keys.
+// A key is a hash that identifies equivalent states. Ever-growing counters, such as epochs and step
+// IDs, are hashed only by how they compare with each other, so that a loop of retries yields the
+// same keys again.
 type key uint64
 
 var keySeed = maphash.MakeSeed()

@@ -37,7 +37,8 @@ const (
 	reserve
 )
 
-// conversion is what a major upgrade keeps beside a server's data.
+// conversion is the state of one server in a major upgrade. In such an upgrade, one replica, the
+// reserve, stays on the old version so that the upgrade can be undone.
 type conversion struct {
 	stage    stage
 	next     data   // the converted data, which a primary also serves to its replicas
@@ -48,7 +49,8 @@ func (s *server) isHeld() bool { return s.stage == halted || s.stage == linked }
 
 var errStage = errors.New("the files are in another stage of the upgrade")
 
-// majorNeeds lists the stages that allow an operation, if not all do.
+// majorNeeds maps each operation to the stages in which it may run. An operation that is not listed
+// may run in any stage.
 var majorNeeds = map[model.Op][]stage{
 	model.OpMajorPrepare:   {untouched, prepared},
 	model.OpMajorHalt:      {prepared, halted},
@@ -159,8 +161,8 @@ func (c *cluster) runOnReserve(op model.Op, s, from *server, args *model.Args, r
 	return nil
 }
 
-// feedReserve lets a running reserve catch up with p, unless an event has made it lag. At all other
-// times it is behind, so that an undo which does not wait for it loses a write.
+// feedReserve lets a running reserve catch up with p, unless an event has made it lag. Between
+// calls the reserve stays behind, so an undo that does not wait for it loses a write.
 func (c *cluster) feedReserve(p *server) {
 	for s := range c.all {
 		if s.stage == reserve && s.running && !c.lags(s) && strings.HasPrefix(p.writes, s.writes) {
@@ -176,7 +178,8 @@ func (c *cluster) reserveLosses() []string {
 	return nil
 }
 
-// describeMajor hides what the engine does not report of a server that an upgrade is in charge of.
+// describeMajor clears the status fields that the engine does not report while a major upgrade
+// controls the server.
 func (c *cluster) describeMajor(s *server, status *model.ServiceStatus) {
 	status.Traits.MajorUpgrades = true
 	if s.stage < halted {
@@ -188,8 +191,9 @@ func (c *cluster) describeMajor(s *server, status *model.ServiceStatus) {
 	}
 }
 
-// checkMajor checks that s may open its data: no linked data of the old version start after the
-// commit, and none of the new version before it or after an undo.
+// checkMajor checks that an action, such as a start, may open the data of s. A major upgrade must
+// not be holding s, and its selected version must match both its data and the cluster's major
+// version. The reserve may differ from the cluster, but may only be started.
 func (c *cluster) checkMajor(action string, s *server) {
 	switch {
 	case !c.major || c.state.Primary.Epoch == 0:
@@ -206,7 +210,7 @@ func (c *cluster) checkMajor(action string, s *server) {
 	}
 }
 
-// checkReserve checks that nothing counts on the reserve.
+// checkReserve checks that the reserve is neither counted for a failover nor a synchronous replica.
 func (c *cluster) checkReserve(before *model.State) {
 	m := c.state.Major
 	if m == nil || !m.IsReserve(m.Reserve) {
@@ -222,7 +226,8 @@ func (c *cluster) checkReserve(before *model.State) {
 	}
 }
 
-// whyMajorUnfinished returns what is left of a major upgrade other than its reserve, or "".
+// whyMajorUnfinished describes the unfinished work of a major upgrade, or returns "". A reserve
+// that is still replicating does not count as unfinished.
 func (c *cluster) whyMajorUnfinished() string {
 	m := c.state.Major
 	if m.Open() && !m.In(model.MajorReversible) {
@@ -242,7 +247,8 @@ func (c *cluster) whyMajorUnfinished() string {
 
 // excuseMajorChange records the outcomes that publishing version makes acceptable.
 func (c *cluster) excuseMajorChange(version string) {
-	// The version may need an approval, or the end of a reserve, or be older than the data by then.
+	// An operator may be needed: to approve the version, to release a reserve, or because the data
+	// will by then have a newer major version.
 	if c.majorPolicy.Approve != majorOf(version) || c.state.Major.In(model.MajorUndoing, model.MajorUndone, model.MajorChecking) {
 		c.excuses |= mayNeedOperator | mayHalt
 	}
@@ -254,7 +260,7 @@ func (c *cluster) excuseMajorChange(version string) {
 var (
 	majorUpgrade = publish(newMajor)
 	approval     = []event{{"ferryman rollout continue", 0, func(c *cluster) bool {
-		c.excuses &^= mayNeedOperator // the desired state gave it for this command alone
+		c.excuses &^= mayNeedOperator // the upgrade needed an operator only for this command
 		return c.state.Major.In(model.MajorRehearsed) && c.runCommand("rollout continue") == nil
 	}}}
 	undos        = commands("rollout undo --major", "rollout undo --major --accept-data-loss")

@@ -55,7 +55,7 @@ type cluster struct {
 	servers [5]server
 
 	granted time.Time // when the lease was last renewed
-	steady  time.Time // when its length last changed
+	steady  time.Time // when the lease's length last changed
 	expired bool      // the primary has lost its lease
 	reopens time.Time // when the maintenance window opens again
 	acked   string    // the acknowledged writes, one rune each
@@ -83,8 +83,8 @@ const (
 	mayFailOver
 	mayLoseWrites // other than by a failover, which checkFailover judges
 	mayBeDown
-	mayGiveUp       // a major upgrade or its undo
-	updateDisturbed // once, which excuses nothing yet
+	mayGiveUp       // a major upgrade or its undo may be abandoned
+	updateDisturbed // an updated node has had one fault; see disturb
 
 	mayBlameRelease = mayRollBack | mayHalt | mayQuarantine
 )

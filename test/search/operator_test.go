@@ -93,7 +93,7 @@ func (c *cluster) runCommand(line string) error {
 		if c.excuses |= mayNeedOperator; c.major {
 			c.excuses |= mayGiveUp
 		}
-	case model.RequestContinue: // it skips the bake, which is what protects the primary
+	case model.RequestContinue: // skips the bake, so a bad release may reach the primary
 		if !c.major {
 			c.excuses |= mayBeDown
 		}
@@ -111,7 +111,7 @@ func (c *cluster) runCommand(line string) error {
 		}
 	}
 	if r.Dead {
-		c.primary().stop() // the operator makes sure of it
+		c.primary().stop() // the operator ensures that the primary really is dead
 		c.excuses |= mayFailOver
 		if c.major {
 			c.excuses |= mayGiveUp
@@ -130,8 +130,8 @@ var (
 	namesRepair       = regexp.MustCompile(`[;,] (or )?(add|bring|repair|fix|start|set) `)
 )
 
-// standingWaits are the codes of the waits that can last until an operator acts. The
-// others refer to a deadline, or to an operation that has its own wait.
+// standingWaits are the codes of the waits that can last until an operator acts. Every other wait
+// ends at a deadline, or refers to an operation that reports its own wait.
 var standingWaits = []string{
 	"blocked", "budget", "group", "halted", "paused", "primary-behind", "repair-exhausted",
 	"switchover-candidate", "unreachable", "versions", "zone",
@@ -148,8 +148,9 @@ func (c *cluster) checkAdvice() {
 	}
 }
 
-// remedies returns the actions that the waits name. A named command must be accepted, either now or
-// after the commands that precede it in the same message.
+// remedies returns the operator actions that the planner's wait messages recommend. It fails the
+// search if a recommended command is refused both on its own and after the commands that precede it
+// in the same message.
 func (c *cluster) remedies() (remedies []event) {
 	add := func(e event) {
 		if !slices.ContainsFunc(remedies, func(o event) bool { return o.name == e.name }) {

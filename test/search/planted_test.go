@@ -9,7 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// TestSearchFindsPlantedBugs shows that each check of a stall can fail.
+// TestSearchFindsPlantedBugs plants bugs that stall the cluster, and verifies that each check of a
+// stalled cluster detects its bug.
 func TestSearchFindsPlantedBugs(t *testing.T) {
 	doNothing := func(_ *cluster, cmd *state.Command) { cmd.Moves, cmd.Steps = nil, nil }
 	advise := func(text string) func(*cluster, *state.Command) {
@@ -37,7 +38,8 @@ func TestSearchFindsPlantedBugs(t *testing.T) {
 	}
 }
 
-// TestSearchFindsWrongDecisions shows that each check of a decision can fail.
+// TestSearchFindsWrongDecisions plants wrong decisions, and verifies that each safety check detects
+// its own.
 func TestSearchFindsWrongDecisions(t *testing.T) {
 	// These replace the planner's command.
 	when := func(condition func(*cluster) bool, move model.Transition) setup {

@@ -25,8 +25,9 @@ const (
 	large
 )
 
-// A scenario is a sequence of sets of events, and the engines to try it on. Its bound applies to
-// the newest state format; the previous format needs the next bound.
+// A scenario is a sequence of sets of events, and the engines to try it on. bound is the lowest
+// -search.bound at which it runs with the newest state format. Each older format needs the next
+// higher bound, up to the highest.
 type scenario struct {
 	name    string
 	bound   int

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// owners lists identifiers that only one package may use, apart from tests. LockOSThread is among
-// them because a goroutine that exits while locked ends its thread, and with it every child that
-// was started there with a parent-death signal.
+// owners maps identifiers to the only package that may use them, apart from tests. LockOSThread is
+// listed because a goroutine that exits while locked terminates its thread. That kills every child
+// process that the thread started with a parent-death signal.
 var owners = map[string]string{
 	"SysProcAttr":  "internal/host/child",
 	"Pdeathsig":    "internal/host/child",

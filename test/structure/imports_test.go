@@ -32,9 +32,9 @@ const (
 	topics = "agent/plan/internal/facts/"
 )
 
-// folders details the picture in docs/DESIGN.md, section 3: which folders each one may
-// import, besides the standard library. A row names only rows above it, so that imports point
-// downwards. Fakes are for tests: no row names them.
+// folders lists what each folder may import besides the standard library; see docs/DESIGN.md,
+// section 3. A row may name only rows above it, so there are no cycles. No row names a fake,
+// because only tests may import those.
 var folders = []struct {
 	folder string
 	may    []string
@@ -488,8 +488,8 @@ var commandPackages = []string{
 	cmd + "commands/recovery", cmd + "commands/servers", cmd + "commands/setup", cmd + "support/switchover", cmd + "support/view",
 }
 
-// modules says which folders may import each module of others. Tests may import any that is listed.
-// docs/decisions/0001-dependencies.md has the same modules, and why each is there.
+// modules lists the folders that may import each third-party module. Tests may import any listed
+// module. docs/decisions/0001-dependencies.md gives the reason for each.
 var modules = map[string][]string{
 	"filippo.io/age":                            {"internal/backupstore"},
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
@@ -619,8 +619,8 @@ func moduleOf(imported string) string {
 	return found
 }
 
-// external says whether an import path is neither the module's nor the standard library's, whose
-// first element never has a dot.
+// external reports whether an import path belongs to a third-party module. Only such paths have a
+// dot in their first element.
 func external(imported string) bool {
 	first, _, _ := strings.Cut(imported, "/")
 	return strings.Contains(first, ".")
@@ -725,8 +725,8 @@ func TestPackagesSayWhatTheyAreFor(t *testing.T) {
 
 const dependencies = "docs/decisions/0001-dependencies.md"
 
-// TestDependenciesAreDecided holds the decision on dependencies against what is imported and
-// against go.mod.
+// TestDependenciesAreDecided checks that docs/decisions/0001-dependencies.md, the modules table and
+// go.mod list the same dependencies.
 func TestDependenciesAreDecided(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile(dependencies)

@@ -41,7 +41,7 @@ func run(args []string) error {
 	}
 	ended := make(chan error)
 	for _, way := range [][2]int{{a, b}, {b, a}} {
-		frames := make(chan frame, 10000) // as many as are under way; more are lost
+		frames := make(chan frame, 10000) // the frames that are being delayed
 		go func() { ended <- receive(way[0], delay, frames) }()
 		go send(way[1], frames)
 	}
@@ -55,8 +55,8 @@ type frame struct {
 
 // Constants from linux/if_packet.h.
 const (
-	withHeader     = 15 // PACKET_VNET_HDR: before a frame stands what is left to do of it, a checksum or its division, and that is passed on as well
-	ignoreOutgoing = 23 // PACKET_IGNORE_OUTGOING: what is sent here is not received here again
+	withHeader     = 15 // PACKET_VNET_HDR: pass on each frame's checksum and segmentation offload header
+	ignoreOutgoing = 23 // PACKET_IGNORE_OUTGOING: do not receive the frames that this socket sends
 )
 
 // open opens a packet socket on an interface.
@@ -87,7 +87,7 @@ func receive(fd int, delay time.Duration, frames chan<- frame) error {
 	for {
 		n, _, err := syscall.Recvfrom(fd, buffer, 0)
 		switch {
-		case errors.Is(err, syscall.EINTR), errors.Is(err, syscall.ENETDOWN): // a host without power
+		case errors.Is(err, syscall.EINTR), errors.Is(err, syscall.ENETDOWN): // ENETDOWN: the host is powered off
 			time.Sleep(time.Millisecond)
 			continue
 		case err != nil:
@@ -103,6 +103,6 @@ func receive(fd int, delay time.Duration, frames chan<- frame) error {
 func send(fd int, frames <-chan frame) {
 	for f := range frames {
 		time.Sleep(time.Until(f.due))
-		_, _ = syscall.Write(fd, f.bytes) // what cannot be sent is lost, as on any cable
+		_, _ = syscall.Write(fd, f.bytes) // a frame that cannot be sent is lost, as on a real network
 	}
 }

@@ -48,7 +48,7 @@ func checkOneWriter(writes []write, before, after Roles) error {
 	var changes []write
 	current := write{node: before.Primary}
 	for _, w := range writes {
-		// A write that was sent before the last change may only have been answered late.
+		// Ignore a write sent before the last change of writer: its answer may just be late.
 		if w.err != nil || w.node == current.node || w.sent.Before(current.answered) {
 			continue
 		}

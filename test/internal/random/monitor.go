@@ -22,8 +22,8 @@ const (
 type Cluster interface {
 	// Nodes returns the names of the database nodes.
 	Nodes() []string
-	// Client returns a client of one node. A durable client waits for the guarantee that the
-	// cluster gives. Any other waits for no replica, and so exposes a second primary that has none.
+	// Client returns a client of one node. A durable client waits for the configured replication.
+	// Other clients do not, so their writes reveal a second primary that has no replicas.
 	Client(node string, durable bool) Client
 	// Rows returns the rows that a node has.
 	Rows(ctx context.Context, node string) (map[int64]bool, error)
@@ -175,7 +175,7 @@ func (m *Monitor) awaitRows(ctx context.Context) error {
 	})
 }
 
-// awaitWritableStatus keeps a status that never answers from passing checkStatus.
+// awaitWritableStatus waits for a writable status. checkStatus alone would accept constant errors.
 func (m *Monitor) awaitWritableStatus(ctx context.Context) error {
 	return retry(ctx, statusGrace, func(ctx context.Context) error {
 		if writable, err := m.cluster.Writable(ctx); err != nil || !writable {

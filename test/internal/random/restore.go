@@ -15,7 +15,7 @@ var (
 	errNoTarget       = errors.New("no committed write is outside the archive's gaps")
 )
 
-// Period is the time between From and To, which it does not include.
+// Period is the time between From and To, excluding both.
 type Period struct{ From, To time.Time }
 
 func (p Period) contains(at time.Time) bool { return p.From.Before(at) && at.Before(p.To) }
@@ -24,9 +24,9 @@ func (p Period) overlaps(other Period) bool {
 	return p.From.Before(other.To) && other.From.Before(p.To)
 }
 
-// restoreTarget returns the moment at which a random committed write outside the gaps was sent.
-// A gap that contains a commit must overlap a period in which the log was not archived. A failover
-// can leave a gap without any.
+// restoreTarget picks a random committed write outside the gaps (the unrestorable periods), and
+// returns when it was sent. It fails if a gap contains a commit but overlaps no period of stopped
+// archiving. A gap without commits is allowed, because a failover can leave one.
 func (m *Monitor) restoreTarget(seed uint64, gaps, unarchived []Period) (time.Time, error) {
 	for _, gap := range gaps {
 		inside := func(w write) bool { return gap.contains(w.sent) && gap.contains(w.answered) }

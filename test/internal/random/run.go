@@ -33,7 +33,7 @@ import (
 type Kind int
 
 const (
-	// Task is an action during which an unmanaged database keeps serving.
+	// Task is an action that would not interrupt a database without Ferryman.
 	Task Kind = iota
 	// Setting is a task whose effect lasts until a later step reverts it.
 	Setting
@@ -45,15 +45,15 @@ const (
 type Action struct {
 	Name string
 	Kind Kind
-	// Do performs the action. A task or fault ends whatever would prevent convergence.
+	// Do performs the action. A task or fault must leave the cluster able to converge.
 	Do func(*testing.T, Target)
 	// Revert undoes a setting. Target.Replica is the node that Do was given.
 	Revert func(*testing.T, Target)
 	// Conflicts names settings that are reverted before this action runs.
 	Conflicts []string
-	// StopsArchive marks a setting during which faults can destroy every copy of unarchived log.
+	// StopsArchive marks a setting that stops WAL archiving, so that faults can lose WAL.
 	StopsArchive bool
-	// Long leaves an action out of the run with the default seed and duration, which is CI's.
+	// Long excludes an action from CI's run, which has the default seed and duration.
 	Long bool
 }
 

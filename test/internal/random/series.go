@@ -9,18 +9,17 @@ import (
 	"time"
 )
 
-// Series is a random test that makes its own checks. Each seed gets a new subject for a few rounds,
-// which limits what accumulates and keeps the list of steps to replay short. The next seed is the
-// following number.
+// Series is a random test that makes its own checks. Each seed runs a few rounds on a new system
+// under test, which limits accumulated state and keeps replays short. Seeds are consecutive.
 type Series struct {
-	// Names are those of the actions in a round. One that is repeated runs more often.
+	// Names lists the actions of a round. An action that is listed twice runs twice as often.
 	Names  []string
 	Rounds int
 	// Defaults apply where the environment selects nothing.
 	Defaults Options
 	// Command is the shell command that runs the test.
 	Command string
-	// Begin creates a subject, and returns the function that performs and checks a step on it.
+	// Begin creates the system under test, and returns a function that runs and checks one step.
 	Begin func(t *testing.T) func(t *testing.T, name string, choice int, rng *rand.Rand)
 }
 

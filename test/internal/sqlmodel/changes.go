@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Change is SQL whose effect appears at one moment, and the content that results.
+// Change is SQL that takes effect atomically, and the cluster's content afterwards.
 type Change struct {
 	Database, SQL string
 	Content       Content
@@ -45,7 +45,7 @@ func (g *Generator) try(c Content, rng *rand.Rand, edit func(*draft)) (Change, b
 	return Change{d.database, strings.Join(d.statements, "; "), d.c}, len(d.statements) > 0
 }
 
-// edits add no statement to the draft if they do not apply. The repeated ones are more likely.
+// edits are the possible changes; repeats are likelier. An inapplicable edit adds no statement.
 var edits = []func(*draft){
 	(*draft).write, (*draft).write, (*draft).write, (*draft).write, (*draft).writeLong, (*draft).rollBack,
 	(*draft).createTable, (*draft).createTable, (*draft).truncate, (*draft).rewrite, (*draft).reorganize,
@@ -100,7 +100,7 @@ func (d *draft) add(o *object) bool {
 	return true
 }
 
-// anyDatabase returns a value for object.in.
+// anyDatabase returns the ID of a random database, or 0 for the main one.
 func (d *draft) anyDatabase() int {
 	ids := append(d.c.find(is(database)), 0)
 	return ids[d.IntN(len(ids))]
@@ -113,7 +113,7 @@ func (d *draft) createDatabase() {
 		return
 	}
 	if source == 0 || d.IntN(2) == 0 {
-		// The replay of file_copy is reliable only for a template that never changes.
+		// Use template0: WAL replay of file_copy is reliable only if the template never changes.
 		d.run(o, "create database %s template template0 strategy %s", o.name, d.oneOf("wal_log", "file_copy"))
 		return
 	}

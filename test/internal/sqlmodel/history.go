@@ -30,8 +30,8 @@ func (h *History) Add(c Change, sent time.Time) {
 	*h = append(*h, Version{c, sent.Truncate(precision), time.Now().Truncate(precision)})
 }
 
-// Match returns the content that has the given facts, among those that the cluster may have had at
-// some moment of a period.
+// Match returns the predicted content that equals facts. It considers only the versions that may
+// have been current between from and to, and returns an error if none matches.
 func (h History) Match(facts []string, from, to time.Time) (Content, error) {
 	var differences []string
 	for i, v := range h {

@@ -16,7 +16,7 @@ const (
 	where datname not in ('postgres', 'template0', 'template1');
 select 'role', rolname, '', '', '', rolconnlimit from pg_roles where rolname ~ '^role_';`
 
-	// An invalid index is left out, which makes CREATE and DROP INDEX CONCURRENTLY atomic.
+	// Invalid indexes are omitted, so that CREATE and DROP INDEX CONCURRENTLY appear atomic.
 	localObjects = `select 'schema', nspname, '', '', '', '' from pg_namespace where nspname ~ '^schema_';
 select 'function', proname, '', '', '', substr(prosrc, length('select ') + 1) from pg_proc
 	where pronamespace = 'public'::regnamespace;
