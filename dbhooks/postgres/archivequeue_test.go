@@ -9,7 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// archivingPair shares an archive whose command refuses to overwrite files.
+// archivingPair is two nodes that share a WAL archive. Their archive_command refuses to overwrite
+// files.
 type archivingPair struct {
 	old, next *instance
 	archive   string
@@ -20,7 +21,7 @@ func newArchivingPair(t *testing.T, restores bool) archivingPair {
 	p := archivingPair{newInstance(t, server(t), nil), newInstance(t, server(t), nil), t.TempDir()}
 	file := p.archive + "/%f"
 	with := map[string]string{"archive_mode": "on", "wal_keep_size": "0",
-		// The parentheses keep the engine from finding the directory.
+		// The parentheses keep the engine from parsing the archive's directory out of the command.
 		"archive_command": "(test ! -f ../blocked && test ! -f " + file + " && cp %p " + file + ")"}
 	if restores {
 		with["restore_command"] = "cp " + file + " %p"
@@ -31,7 +32,8 @@ func newArchivingPair(t *testing.T, restores bool) archivingPair {
 	return p
 }
 
-// completeSegment returns the segment's name.
+// completeSegment writes WAL, switches to the next segment, and returns the finished segment's
+// name.
 func (n *instance) completeSegment() string {
 	n.t.Helper()
 	n.ask("insert into kv values (1)")
@@ -111,7 +113,8 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 	p.next.untilWithUpkeep("the gap is closed", func(in model.Instance) bool { return !warnsOfGap(in) })
 }
 
-// Without restore_command a duplicate cannot be recognized, but it must not block the archiver.
+// Without restore_command, a promoted standby cannot tell that the archive already has a segment
+// that it rejects. That segment must still not block the archiver.
 func TestRejectedSegmentIsSkipped(t *testing.T) {
 	t.Parallel()
 	p := newArchivingPair(t, false)
@@ -146,7 +149,7 @@ func TestRejectedSegmentIsSkipped(t *testing.T) {
 	}
 }
 
-// A copy that was promoted earlier has archived a partial segment of the same name.
+// Another server, which was promoted earlier, has archived a partial segment of the same name.
 func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
 	t.Parallel()
 	primary, replica, archive := archiving(t)

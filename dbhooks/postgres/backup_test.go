@@ -127,12 +127,13 @@ func TestManagedBackupFailoverLeavesNoGap(t *testing.T) {
 	}
 	c.restores(model.RestoreTarget{}, "0 1 2 3 4")
 
-	// The cluster can be lost before it has recorded its timeline, or may not be Ferryman's.
+	// A restore also works without the owner record, which lists the cluster's timelines. A cluster
+	// can be lost before it has recorded its timeline, or may not be managed by Ferryman.
 	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
 	c.restores(model.RestoreTarget{}, "0 1 2 3 4")
 }
 
-// Situation: the repository is down until WAL reaches its limit.
+// Situation: the repository is down until the unarchived WAL reaches its size limit.
 func TestManagedBackupOutageOfRepository(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, map[string]string{"ferryman.max_unarchived_wal": "40MiB"})
@@ -236,8 +237,8 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.restores(model.RestoreTarget{}, "1 2 3 4")
 }
 
-// The checkpoint after a promotion is spread out, and pg_control has the old timeline meanwhile.
-// A backup can begin before upkeep has forced that checkpoint.
+// The checkpoint after a promotion is spread out, and pg_control shows the old timeline until it
+// ends. A backup can begin before the agent has forced that checkpoint.
 func TestManagedBackupRightAfterPromotion(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
@@ -252,7 +253,8 @@ func TestManagedBackupRightAfterPromotion(t *testing.T) {
 	c.backUp(replica, true)
 }
 
-// Situation: a copy takes the cluster's timeline number later, and overwrites its history file.
+// Situation: a restored copy is promoted to a timeline number that the cluster already uses, and
+// overwrites the cluster's history file in the archive.
 func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
@@ -282,7 +284,8 @@ func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
 	c.restores(target, "1 2 3 4")
 }
 
-// archiveTimelineOf archives the history file and the first segment of a side copy's timeline.
+// archiveTimelineOf archives the history file and the first segment of the timeline of the restored
+// copy in dir.
 func (c *backupCluster) archiveTimelineOf(dir string) {
 	c.t.Helper()
 	stray, _ := filepath.Glob(dir + "/pg_wal/00000003*")
@@ -295,8 +298,8 @@ func (c *backupCluster) archiveTimelineOf(dir string) {
 	}
 }
 
-// Situation: the cluster is promoted while it cannot read the repository, and takes the timeline
-// number of a copy that has archived there.
+// Situation: a replica is promoted while it cannot read the repository, and chooses a timeline
+// number under which a restored copy has already archived WAL.
 func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
@@ -329,7 +332,7 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	former.rejoins(model.OpClone, c.primary, c.epoch)
 	c.failOver(former)
 	c.insert(4)
-	// After a failure, the node would leave the repository alone for a minute.
+	// Remove the record of the last failure, or the node would not try the repository for a minute.
 	succeed(t, os.RemoveAll(c.primary.cfg.Dir+"/pgbackrest/archive-unreachable"))
 	c.primary.tendTwice() // queues the rejected segment, which later rounds skip
 	c.primary.awaitAnswer("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
@@ -363,8 +366,8 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	lost := *c
 	c.primary.stopImmediately()
 
-	// A new cluster, with another password, restores into its placeholder and takes the repository
-	// over.
+	// A new cluster, with another password, replaces its empty initial database with the backup and
+	// becomes the repository's owner.
 	c.repository.Cluster, c.epoch = "shop-2", 0
 	n := newInstance(t, server(t), nil)
 	n.cfg.Username = "agent"
@@ -398,7 +401,8 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	})
 }
 
-// Situation: the storage fails during recovery. Also damaged objects and other bad input.
+// A restore fails with a clear error if the storage fails during recovery, if an object is damaged,
+// or if the key, the path or the target is wrong.
 func TestManagedBackupRejectsBadInput(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
@@ -654,7 +658,8 @@ func TestManagedBackupLateLastSegmentSplitsNoRange(t *testing.T) {
 	}
 }
 
-// The new timeline's history names the failover's timeline as its parent, but at a lower LSN.
+// The restore stops before the failover. Its history file still names the failover's timeline as
+// the parent, but at an LSN from before that timeline began.
 func TestManagedBackupAfterRestoreToBeforeAFailover(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)

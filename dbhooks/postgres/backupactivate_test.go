@@ -9,7 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// A directory that cannot be renamed interrupts the activation where a killed agent could.
+// Activating a restore succeeds on a retry. A directory that cannot be renamed simulates an agent
+// that is killed between two renames.
 func TestManagedBackupActivationSurvivesInterruption(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)

@@ -60,7 +60,8 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 		t.Error("pgBackRest's options need a restart")
 	}
 
-	// Only the asynchronous process gets past a rejected segment.
+	// PostgreSQL keeps retrying a rejected segment, so only the script's background worker can
+	// archive the later ones.
 	lock, err := os.Open(dir + "/push.lock")
 	succeed(t, err)
 	succeed(t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
@@ -94,7 +95,7 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	}
 }
 
-// addSecond returns the view of c on a second repository, which the nodes are told about.
+// addSecond configures a second repository on the nodes, and returns a copy of c that uses it.
 func (c *backupCluster) addSecond(nodes ...*instance) *backupCluster {
 	second := *c
 	second.repository.Path, second.repository.SecretsDir = c.t.TempDir(), writeKey(c.t, "battery staple")

@@ -141,8 +141,9 @@ func TestManagedBackupBeforeDropDatabase(t *testing.T) {
 	c.primary.answers(allRows, "1")
 }
 
-// Situation: a drill takes the repository over beside the running cluster. The operator destroys
-// it and deletes the owner record, so that the cluster can archive again.
+// Situation: a cluster restored for a disaster recovery drill takes over the running cluster's
+// repository. The operator destroys the drill cluster and deletes the owner record, so that the
+// original cluster can archive again.
 func TestManagedBackupIgnoresFormerDrill(t *testing.T) {
 	t.Parallel()
 	testFormerDrill(t, func(c *backupCluster) { succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0])) })
@@ -192,7 +193,8 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	failsAs(t, err, model.ErrInvalid, "never had a primary")
 	c.backUp(c.primary, false)
 
-	// The names of the drill's segments follow all of the cluster's.
+	// The drill's segment names sort after all of the cluster's, but expiry must keep the cluster's
+	// WAL.
 	expireBefore := func(id string) {
 		listed, job := c.catalog(), c.job()
 		job.Expired, job.Backup.ID = listed.Backups[:listed.Index(id)], id

@@ -47,7 +47,7 @@ func newBackupCluster(t *testing.T, parameters map[string]string) *backupCluster
 	return c
 }
 
-// writeKey returns a directory of secrets.
+// writeKey returns a new secrets directory that contains the given encryption key.
 func writeKey(t *testing.T, key string) string {
 	dir := t.TempDir()
 	succeed(t, os.WriteFile(filepath.Join(dir, dbhooks.EncryptionKeyFile), []byte(key+"\n"), 0o600))
@@ -117,7 +117,8 @@ func (c *backupCluster) backUp(n *instance, full bool) string {
 	return id
 }
 
-// backupJob connects a replica to the primary's engine with pipes.
+// backupJob returns the job for a backup on n. A replica's job reaches the primary's engine through
+// in-memory pipes.
 func (c *backupCluster) backupJob(n *instance, full bool) dbhooks.BackupJob {
 	job := c.job()
 	if job.Full = full; n == c.primary {
@@ -166,7 +167,7 @@ const allRows = "select coalesce(string_agg(k::text, ' ' order by k), '') from k
 // only to the second.
 func awaitNextSecond() { time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) }
 
-// restoreInto restores a side copy with a node that has no data.
+// restoreInto restores target into a separate directory, using a node that has no data.
 func (c *backupCluster) restoreInto(target model.RestoreTarget) (dir string, err error) {
 	job := c.job()
 	job.Target, job.Dir = target, filepath.Join(shortTempDir(c.t), "copy")
@@ -176,7 +177,7 @@ func (c *backupCluster) restoreInto(target model.RestoreTarget) (dir string, err
 	return job.Dir, err
 }
 
-// shortTempDir returns a directory that can hold a socket.
+// shortTempDir returns a temporary directory whose path is short enough for a Unix socket.
 func shortTempDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "copy")
 	succeed(t, err)
@@ -184,7 +185,7 @@ func shortTempDir(t *testing.T) string {
 	return dir
 }
 
-// askCopy starts a side copy as an operator would, and returns the result of a query.
+// askCopy starts the restored copy in dir as an operator would, and returns the result of a query.
 func (c *backupCluster) askCopy(dir, sql string) string {
 	c.t.Helper()
 	major, err := os.ReadFile(dir + "/PG_VERSION")
@@ -207,7 +208,7 @@ func (c *backupCluster) askCopy(dir, sql string) string {
 	return run("psql", "-XAt", "-h", dir, "-p", "5432", "-U", "postgres", "-c", sql)
 }
 
-// restores checks the rows of a side copy.
+// restores restores target into a separate directory, and checks the rows of that copy.
 func (c *backupCluster) restores(target model.RestoreTarget, want string) {
 	c.t.Helper()
 	dir, err := c.restoreInto(target)
@@ -257,7 +258,7 @@ func (c *backupCluster) failOver(to *instance) {
 	c.primary = to
 }
 
-// cutOff makes the repository unavailable until the result is called.
+// cutOff makes the repository unavailable until the returned function is called.
 func (c *backupCluster) cutOff() (restore func()) {
 	succeed(c.t, os.Chmod(c.repository.Path, 0))
 	restore = func() { succeed(c.t, os.Chmod(c.repository.Path, 0o700)) }

@@ -39,7 +39,8 @@ func (s standbySite) awaitReplay(source *instance) {
 	s.primary.awaitAnswer("t", "select pg_last_wal_replay_lsn() >= '"+source.ask("select pg_current_wal_flush_lsn()")+"'")
 }
 
-// archives ends the source's segment, and waits until the standby site has archived it.
+// archives switches the source to a new WAL segment, and waits until the standby site has archived
+// the finished one.
 func (s standbySite) archives(source *backupCluster) string {
 	s.t.Helper()
 	segment := source.switchSegment()
@@ -74,7 +75,8 @@ func (s standbySite) restoreByHand(options ...string) string {
 	return strings.TrimPrefix(s.askCopy(dir+"/data", awaitPromotion+allRows), "DO\n")
 }
 
-// The source has no repository and switches no segments by itself.
+// A standby cluster takes backups although its source has no repository and never switches WAL
+// segments by itself.
 func TestManagedBackupAtStandbySite(t *testing.T) {
 	t.Parallel()
 	source := newBackupCluster(t, nil)
@@ -150,7 +152,8 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 	s.epoch++
 	n.setCluster(dbhooks.ClusterInfo{SecondBackups: &s.repository})
 	n.promoteAt(s.epoch)
-	// In a drill, the source's next timelines must not collide with this one in the repository.
+	// The promotion skips timeline numbers, because in a drill the source keeps running and its
+	// next timelines go to the same repository.
 	n.answers("select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) > '0000000A'", "t")
 	awaitNextSecond()
 	afterNine := s.insert(9)

@@ -43,7 +43,7 @@ func TestManagedBackupCopiesLeaveThePublishersSlot(t *testing.T) {
 func TestManagedBackupCloneLeavesTheSourcesArchive(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
-	// The source's own command is Ferryman's script for the source's host.
+	// Put the source's archive_command into postgresql.auto.conf, which the backup includes.
 	own := c.primary.ask("show archive_command")
 	c.primary.ask("alter system set archive_command = $$" + own + "$$")
 	c.primary.ask("alter system set work_mem = '5MB'")

@@ -48,8 +48,8 @@ func (c *backupCluster) restorePoint(name string) restoreTarget {
 	return restoreTarget{RestorePoint: name}
 }
 
-// plans checks that the plan for a target starts from a backup and has a note with some text. If
-// backup is empty, the target must be refused with that text.
+// plans checks that the restore plan for target starts from the given backup, and that a note
+// contains the given text. If backup is empty, the target must be refused with that text.
 func (c *backupCluster) plans(target restoreTarget, backup, text string) {
 	c.t.Helper()
 	job, said := c.job(), ""
@@ -136,7 +136,8 @@ func TestManagedBackupFindsRestorePointsAndTransactions(t *testing.T) {
 	c.plans(restoreTarget{BeforeXID: reused}, "", "occurs 2 times")
 	c.plans(restoreTarget{BeforeXID: late}, first, "committed at")
 
-	// A second restore at the activation stops at the same point, although there is a newer one.
+	// If the activation has to repeat the restore, it stops at the same restore point, although a
+	// newer one has the same name.
 	job := c.job()
 	job.Target, job.Restore = abandoned, c.epoch
 	_, err = c.primary.RestoreBackup(c.context(), job)

@@ -10,8 +10,8 @@ import (
 	"ferryman/model"
 )
 
-// Situation: timelines and LSNs say nothing about age after pg_upgrade. Both sides of the upgrade
-// must restore, and retention must remove the older one.
+// Backups from before and after pg_upgrade must both be restorable, and retention must remove the
+// older ones, although timelines and LSNs no longer show which are older.
 func TestManagedBackupAcrossMajorUpgrade(t *testing.T) {
 	t.Parallel()
 	const oldBin = "/usr/lib/postgresql/15/bin"

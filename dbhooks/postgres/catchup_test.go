@@ -7,7 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// A failover does this when the most advanced standby is never promoted.
+// In a failover, the candidate first replicates from the most advanced standby if that standby has
+// neverPromote set.
 func TestCandidateCatchesUpFromAStandby(t *testing.T) {
 	t.Parallel()
 	primary, ahead := pair(t, server(t), nil)

@@ -213,7 +213,7 @@ func TestCloneFromAStandby(t *testing.T) {
 	}
 }
 
-// After the statements in recycles, a server without slots has removed all its earlier WAL.
+// recycles holds the statements that make a server without slots remove all its earlier WAL.
 var recycles = []string{"select pg_switch_wal()", "checkpoint", "select pg_switch_wal()", "checkpoint"}
 
 // archived waits until all WAL written so far is archived.

@@ -67,7 +67,7 @@ Latest checkpoint's TimeLineID:  3"
 	}
 }
 
-func TestUnknownControlVersionIsNoDamage(t *testing.T) {
+func TestUnknownControlVersionIsNotReportedAsDamage(t *testing.T) {
 	t.Parallel()
 	e := New(dbhooks.Config{Address: "127.0.0.1:1", Dir: t.TempDir(), Extra: map[string]string{option.PGData: futureData(t)}})
 	if err := e.data.ReplaceState(&datadir.State{}, datadir.State{System: "42"}); err != nil {

@@ -57,18 +57,18 @@ func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out mo
 	return e.backups.ListBackups(ctx, job)
 }
 
-// UseStores gives the engine access to the owner record, for which pgBackRest has no supported
-// command. It must be called before any method of dbhooks.BackupEngine. The caller supplies the
-// access so that this package does not link an S3 client.
+// UseStores sets how the engine opens a repository to access its owner record, which pgBackRest has
+// no supported command for. It must be called before any method of dbhooks.BackupEngine. The caller
+// supplies open so that this package does not link an S3 client.
 func (e *Engine) UseStores(open func(dbhooks.Repository) (backupstore.Store, func(), error)) {
 	e.backups.UseStores(open)
 }
 
-// OwnerFolder returns the folder at the repository's location that has its owner record.
+// OwnerFolder returns the folder of the record that names the cluster that owns repository r.
 func (e *Engine) OwnerFolder(r dbhooks.Repository) string { return e.backups.OwnerFolder(r) }
 
-// PlanRestore returns job with the backup from which RestoreBackup would start, or why it would
-// fail. It only reads. RestoreBackup then stops where this call has found job.Target.
+// PlanRestore returns job with the backup from which RestoreBackup would start, or the error that
+// it would fail with. It only reads. The returned job also fixes the LSN found for job.Target.
 func (e *Engine) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhooks.BackupJob, error) {
 	return e.backups.PlanRestore(ctx, job)
 }

@@ -21,8 +21,8 @@ const (
 	surveyTime  = 30 * time.Second
 )
 
-// setDiffers records the things that would behave differently after this server gains or loses the
-// primary role.
+// setDiffers records the warnings about what would behave differently after this server gains or
+// loses the primary role.
 func (e *Engine) setDiffers(found ...[]string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -42,8 +42,8 @@ type catalog struct {
 	Unlogged  bool     `json:"unlogged"`
 }
 
-// catalogs returns the query for a catalog. PostgreSQL records the version of a database's default
-// collation from version 15 on.
+// catalogs returns the query that fills a catalog value. PostgreSQL records the version of a
+// database's default collation from version 15 on.
 func catalogs(major int) string {
 	sorted := `(select bool_or(collversion <> pg_collation_actual_version(oid)) from pg_collation
 		where collversion is not null and oid in (select unnest(indcollation) from pg_index))`

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-// Whatever the candidate would lack as the primary is reported before the switchover.
+// A standby reports in advance what it would lack or do differently as the primary.
 func TestSwitchoverLossesAreReportedInAdvance(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

@@ -192,7 +192,8 @@ func (e *Engine) doInSession(ctx context.Context, op model.Op, args model.Args) 
 	if err != nil {
 		return model.Result{}, err
 	}
-	// The marker is read after connecting, so that it is at least as new as the process.
+	// Read the state after connecting, so that it cannot be older than the connected server
+	// process.
 	st, err := e.data.LoadState()
 	if err != nil {
 		return model.Result{}, err

@@ -25,7 +25,8 @@ func (e *Engine) SetReserve(reserve model.Bytes) {
 	e.data.Reserve = func(model.Bytes) model.Bytes { return reserve }
 }
 
-// StallRemote makes a standby cluster's node look as if its replay had been stalled for long.
+// StallRemote makes a standby cluster's node look as if its replay had been stalled for a long
+// time.
 func (e *Engine) StallRemote() {
 	e.standby.ExpireTimers()
 }

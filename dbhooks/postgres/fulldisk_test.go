@@ -13,8 +13,8 @@ import (
 	"ferryman/model"
 )
 
-// canMount reports whether the test has a mount namespace of its own. If not, it runs the test
-// again in one, and the caller returns.
+// canMount reports whether the test has a mount namespace of its own. If not, it reruns the test in
+// a new namespace, and the caller must return.
 func canMount(t *testing.T) bool {
 	const marker = "FERRYMAN_TEST_CAN_MOUNT"
 	if os.Getenv(marker) != "" {

@@ -71,7 +71,7 @@ func (e *Engine) Records() []string {
 	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName}
 }
 
-// checkRoleToKeep refuses a role that must not become permanent.
+// checkRoleToKeep fails if Ferryman must repair the server's role before it stops managing it.
 func (e *Engine) checkRoleToKeep(ctx context.Context, data string, standby, hasSource bool) error {
 	const remedy = "; let Ferryman repair the cluster first (see `ferryman status`)"
 	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)

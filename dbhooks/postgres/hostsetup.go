@@ -101,8 +101,8 @@ var (
 	pathMajor    = regexp.MustCompile(`/(?:postgresql/|pgsql/|pgsql-)([0-9]+)/`)
 )
 
-// isOfAnotherMajor reports whether a package has another major version than the service's paths
-// and its data. The two differ after a major upgrade.
+// isOfAnotherMajor reports whether a package's major version matches neither the service's paths
+// nor its data. Paths and data have different versions after a major upgrade.
 func isOfAnotherMajor(s engine.Service, name string) bool {
 	offered := packageMajor.FindStringSubmatch(name)
 	used := pathMajor.FindStringSubmatch(cmp.Or(s.Program, s.Settings[ConfigFile], s.Settings[PGData]))

@@ -152,8 +152,8 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 	return c, nil
 }
 
-// earlierPassword returns the password that a hand-back has left for the standbys, if the agents'
-// role still has it. A new one would lock those standbys out.
+// earlierPassword returns the password that the standbys kept when Ferryman last stopped managing
+// the server, if the agents' role still has it. A new password would lock those standbys out.
 func (s packagedServer) earlierPassword(ctx context.Context, run engine.Runner) (*string, error) {
 	path := filepath.Join(s.own, conf.PassfileName)
 	if !fsutil.Exists(filepath.Join(s.root, path)) {

@@ -207,8 +207,8 @@ func inventBackups(t *testing.T, file, timeline string, first uint64, count int)
 	succeed(t, os.WriteFile(file, []byte(text.String()), 0o600), os.WriteFile(file+".copy", []byte(text.String()), 0o600))
 }
 
-// measureSnapshots lists a repository of Ferryman's own format. That is all that planning a restore
-// reads of it.
+// measureSnapshots times the listing of a repository in Ferryman's own format. Planning a restore
+// reads nothing else from such a repository.
 func measureSnapshots(t *testing.T, m *timings, task string, backups, files int) {
 	b := &slowBucket{root: t.TempDir()}
 	options := backupstore.Options{Cluster: "shop-1", Engine: "db", Passphrase: "correct horse", Access: backupstore.Write}

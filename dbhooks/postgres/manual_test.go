@@ -57,7 +57,7 @@ func TestRestoredSnapshotStartsANewTimeline(t *testing.T) {
 	n.answers("select count(*) from t", "0")
 }
 
-func TestPausedStartBesideAnotherPrimary(t *testing.T) {
+func TestReplacedPrimaryStartsAsAStandbyDuringAPause(t *testing.T) {
 	t.Parallel()
 	old, next, _ := archiving(t)
 	old.stopWith(syscall.SIGINT)

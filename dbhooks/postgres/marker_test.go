@@ -26,7 +26,7 @@ func TestDeletingACorruptMarker(t *testing.T) {
 
 	corruptAndDelete(primary)
 	primary.ask("create table t ()")
-	// The planner promotes a writable primary again only if it looks unadopted.
+	// The planner sends promote to a server that is already writable only if it reports Adoption.
 	primary.until("it asks for its epoch", func(in model.Instance) bool { return in.Writable && in.Adoption != nil })
 	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	primary.until("the running primary has its role again", serves)

@@ -58,7 +58,8 @@ func TestNodeWithoutTheClustersDataDoesNotAnswerClients(t *testing.T) {
 	}
 }
 
-// A database that cannot start must not become the cluster's.
+// Initialise fails if the new database cannot start. A later attempt uses the parameters that were
+// configured in between.
 func TestInitialiseStartsWithTheLatestParameters(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)

@@ -17,8 +17,8 @@ import (
 	"ferryman/model"
 )
 
-// A major upgrade converts the data in place, so the new version runs in the old one's unit and
-// directories. This file plans their renaming.
+// A major upgrade converts the data in place, so the new version runs in the old version's unit and
+// directories. This file plans how to rename those after the new version.
 
 var (
 	// versionedUnit captures the major version of Debian's and PGDG's units, and Debian's cluster.
@@ -41,7 +41,7 @@ func layoutOfUnit(unit string) packageLayout {
 	return packageLayout{m[1] + m[3], m[2]}
 }
 
-// choose returns the text for this kind of package, with {major} and {cluster} filled in.
+// choose returns debian or pgdg, as fits the layout, with {major} and {cluster} filled in.
 func (l packageLayout) choose(debian, pgdg string) string {
 	if l.cluster == "" {
 		debian = pgdg
@@ -80,7 +80,7 @@ func majorOfData(s engine.Service, root string) string {
 	return majorNumber.FindString(strings.TrimSpace(string(text)))
 }
 
-// misplacement returns a warning if the service's unit belongs to another version than its data.
+// misplacement returns a warning if the service's unit and data have different major versions.
 func misplacement(s engine.Service) string {
 	old, major := layoutOfUnit(s.Settings["unit"]), majorOfData(s, "")
 	if old.major == "" || major == "" || major == old.major {

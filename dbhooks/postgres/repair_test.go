@@ -143,7 +143,8 @@ func TestRewindCrashedServers(t *testing.T) {
 	}
 }
 
-// A limit that the user has set is respected, so repeated clones end in a diagnosis.
+// Ferryman does not raise a max_slot_wal_keep_size that the user has set. If the primary removes
+// the WAL that two clones in a row need, the third attempt fails and names that setting.
 func TestCloneOutrunByThePrimary(t *testing.T) {
 	t.Parallel()
 	primary, n := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)

@@ -431,7 +431,8 @@ func TestManualRestartOfAPrimaryIsRefused(t *testing.T) {
 	}
 }
 
-// Neither a fence nor an agent is needed: the permission to run ends with the postmaster.
+// The command line of a killed primary cannot start it again, even without a fence or an agent: the
+// permission to start was valid for that one postmaster.
 func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, server(t), nil)
@@ -458,7 +459,8 @@ func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
 	}
 }
 
-// Debian's own configuration listens on localhost only, where the agent may not look.
+// A fenced primary that is started by hand is reported as writable, even if it does not listen on
+// the agent's address. Debian's own configuration listens on localhost only.
 func TestFencedPrimaryOnAnotherAddressIsReported(t *testing.T) {
 	t.Parallel()
 	a, _ := pair(t, server(t), nil)

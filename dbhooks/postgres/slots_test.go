@@ -48,8 +48,8 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	primary.awaitAnswer("barman "+postgres.Slot(replica.cfg.Address), slotNames)
 }
 
-// A lost slot is dropped. Its standby then reports no source, which prompts a follow operation that
-// detects the need for a clone.
+// An invalidated slot is dropped. Its standby then reports that it has no primary, and the
+// resulting follow operation finds that the standby needs a clone.
 func TestLostSlotIsDroppedAndItsStandbyNeedsAClone(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

@@ -122,11 +122,12 @@ func (e *Engine) observe(
 		e.describeDown(p, data, out)
 		out.Reason = "PostgreSQL is not running, and " + session.DescribeFailure(err)
 	case session.IsStartingOrStopping(err) && p != nil && p.IsStopping():
-		// Leave Version empty, because the server may still acknowledge a write.
+		// Leave Version empty: the planner would otherwise assume that no write can still be
+		// acknowledged.
 		out.Running, out.Reason = true, "PostgreSQL is shutting down"
 	case session.IsStartingOrStopping(err):
 		out.Running, out.Reason = true, "PostgreSQL is not accepting connections yet: "+err.Error()
-		// A version would certify that it accepts no writes, but a primary soon will.
+		// Only a standby reports its version, which tells the planner that no writes are possible.
 		if fsutil.Exists(filepath.Join(data, control.StandbySignal)) {
 			out.Version = cmp.Or(e.monitor.StartedRelease(), e.programs.ServerVersion(ctx))
 		}
@@ -140,9 +141,9 @@ func (e *Engine) observe(
 	}
 }
 
-// observeWithoutSession distinguishes an unobservable server from a hung one. A server that belongs
-// to no cluster yet is not described, because no decision about it is safe before it has been
-// inspected.
+// observeWithoutSession distinguishes a server that serves but gives the agent no session from a
+// hung one. A server that belongs to no cluster yet counts as hung, because no decision about it is
+// safe before the agent has queried it.
 func (e *Engine) observeWithoutSession(
 	ctx context.Context, st datadir.State, p *postmaster.Process, cause error, out *model.Instance,
 ) {
@@ -255,7 +256,7 @@ const (
 	// waitingAfter is how long a standby's recovery must make no progress until the standby is
 	// described from its disk.
 	waitingAfter = 2 * time.Second
-	// damagedAfter is how long it must make no progress until its files are checked.
+	// damagedAfter is how long recovery must make no progress before the files are checked.
 	damagedAfter = 10 * time.Second
 )
 
@@ -294,9 +295,9 @@ func (e *Engine) describeStuck(
 	}
 }
 
-// describeLimitPause corrects the status of a server that has a recovery target, but has paused
-// because the WAL needs a higher limit. It must not pass for the result of the recovery, and a
-// promotion would make it exit.
+// describeLimitPause corrects the status of a server that has paused before its recovery target
+// because the WAL needs a higher limit, such as max_connections. The pause must not be mistaken for
+// the target, and a promotion would make the server exit.
 func (e *Engine) describeLimitPause(
 	ctx context.Context, c *session.Client, in session.Info, data string, out *model.Instance,
 ) {

@@ -19,7 +19,7 @@ func (n *instance) refusesToStart(target string) {
 	failsWith(n.t, err, "point-in-time recovery ("+target)
 }
 
-func TestRestoredStandbyKeepsItsTarget(t *testing.T) {
+func TestRestoredStandbyKeepsItsRecoveryTarget(t *testing.T) {
 	t.Parallel()
 	n, replica, _ := archiving(t)
 	replica.stopWith(syscall.SIGINT)
@@ -43,7 +43,7 @@ func TestRestoredStandbyKeepsItsTarget(t *testing.T) {
 	n.answers("select count(*) from t", "0")
 }
 
-func TestNewTargetRefusesAStandbysStart(t *testing.T) {
+func TestNewRecoveryTargetPreventsAStandbysStart(t *testing.T) {
 	t.Parallel()
 	primary, n := pair(t, server(t), nil)
 	file := n.includeFile()
@@ -62,7 +62,7 @@ func TestNewTargetRefusesAStandbysStart(t *testing.T) {
 	primary.refusesToStart("recovery_target = 'immediate'")
 }
 
-func TestLeftoverTargetStopsNoMember(t *testing.T) {
+func TestLeftoverRecoveryTargetDoesNotPreventAStart(t *testing.T) {
 	t.Parallel()
 	a, b := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)
 	a.plantFiles(namedTarget, a.includeFile())

@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
+func TestUnloggedRowsAndLogicalSlotsSurviveARestartInPlace(t *testing.T) {
 	t.Parallel()
 	logical := model.Args{Parameters: map[string]string{"wal_level": "logical"}}
 	primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)

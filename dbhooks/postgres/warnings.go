@@ -83,7 +83,7 @@ func (e *Engine) publishWarnings() {
 	e.tendWarnings = all
 }
 
-// findOverrides returns a warning for each kind of setting that defeats the desired state.
+// findOverrides returns a warning for each kind of setting that overrides the desired state.
 func (e *Engine) findOverrides(
 	ctx context.Context, st datadir.State, c *session.Client, in session.Info,
 ) ([]string, error) {
@@ -165,7 +165,7 @@ func (e *Engine) versionWarnings(ctx context.Context, in session.Info) []string 
 		"run `ferryman restart NODE` for this node", installed, in.VersionNumber())}
 }
 
-// targetWarnings returns a warning if a target would keep a running standby from restarting.
+// targetWarnings returns a warning if a recovery target would prevent a standby's next start.
 func (e *Engine) targetWarnings(in session.Info, data string) []string {
 	if in.Target == "" && !fsutil.HasAny(data, datadir.LeftoversName) { // adopted, or started by an earlier release
 		e.data.RecordLeftoverTargets(data)

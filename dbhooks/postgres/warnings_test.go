@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-func TestOverridesAreReported(t *testing.T) {
+func TestSettingsThatOverrideTheDesiredStateAreReported(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, map[string]string{"work_mem": "8MB"})
 	n := o.primary

@@ -23,7 +23,7 @@ type Writer struct {
 	client  *session.Client
 }
 
-// NewWriter returns a Writer for a cluster whose current addresses addrs returns.
+// NewWriter returns a Writer that calls addrs to get the cluster's current addresses.
 func NewWriter(addrs func() []string, username, password string) *Writer {
 	return &Writer{addrs: addrs, login: dbhooks.Config{Username: username, Password: password}}
 }

@@ -36,13 +36,13 @@ const (
 	resolveTime    = time.Second
 )
 
-// admission describes how pg_hba.conf admits the members. It is saved so that a start depends on
-// neither DNS nor a session.
+// admission holds the inputs of the members' lines in pg_hba.conf. It is saved so that a start
+// depends on neither DNS nor a session.
 type admission struct {
 	// Resolved holds the IP addresses of each member. A host name in pg_hba.conf would make every
 	// login depend on reverse DNS.
 	Resolved map[string][]netip.Addr `json:"resolved"`
-	// Seen holds the source address of each member that has streamed from some other address.
+	// Seen holds the source address of each member that has streamed from one not in Resolved.
 	Seen  map[string]netip.Addr `json:"seen"`
 	TLS   bool                  `json:"tls"`
 	SCRAM bool                  `json:"scram"`
@@ -161,8 +161,8 @@ func (m *Manager) configuredForTLS() bool {
 	return conf.IsTrue(all["ssl"])
 }
 
-// updateAdmission saves how the members must be admitted now, and returns warnings. The session may
-// be nil. The caller holds rulesMu.
+// updateAdmission recomputes and saves the admission, and returns warnings. The session may be nil.
+// The caller holds rulesMu.
 func (m *Manager) updateAdmission(ctx context.Context, c *session.Client, in session.Info) ([]string, error) {
 	old := m.loadAdmission()
 	a := admission{Resolved: map[string][]netip.Addr{}, Seen: map[string]netip.Addr{}, TLS: old.TLS}
@@ -231,8 +231,8 @@ func Resolve(ctx context.Context, member string) []netip.Addr {
 	return ips
 }
 
-// Tend keeps the members' block of pg_hba.conf current. It works without a session, because
-// an outdated block can be the reason that there is none.
+// Tend keeps the members' block of pg_hba.conf current. It works without a session, because an
+// outdated block can be the reason why the agent cannot log in.
 func (m *Manager) Tend(ctx context.Context, c *session.Client, in session.Info, p *postmaster.Process) error {
 	m.rulesMu.Lock()
 	defer m.rulesMu.Unlock()

@@ -23,7 +23,6 @@ type Manager struct {
 	warnings    []string   // what it found
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer,
 	settings *serverconf.Manager,
@@ -31,8 +30,8 @@ func New(
 	return &Manager{cfg: cfg, data: data, dialer: dialer, settings: settings}
 }
 
-// ResetUpkeep makes the next round check the rules.
+// ResetUpkeep makes the next call of Tend check the rules.
 func (m *Manager) ResetUpkeep() { m.admitted, m.admittedFor, m.warnings = time.Time{}, "", nil }
 
-// Warnings returns what the last round found. It is for Tend's goroutine.
+// Warnings returns the findings of the last Tend. Only Tend's goroutine may call it.
 func (m *Manager) Warnings() []string { return m.warnings }

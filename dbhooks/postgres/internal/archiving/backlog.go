@@ -24,8 +24,8 @@ import (
 const archiverGrace = 3 * time.Second
 
 // AbandonBacklog stops a former primary that is still archiving, if commits are blocked until it
-// returns as a standby. The new primary should archive the segments that it has; the others are
-// preserved here. Until they are found in the archive, this node reports them as a possible gap.
+// returns as a standby. The new primary should archive the queued segments that it also has. This
+// node preserves the others, and reports a possible gap until it finds the segments in the archive.
 func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) error {
 	c, err := control.Read(p.Data)
 	if err != nil || c.State != control.ShutDown || time.Since(c.Modified) < archiverGrace || !p.HasChild("archiver") {

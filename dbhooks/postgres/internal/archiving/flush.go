@@ -19,9 +19,9 @@ import (
 // which an idle database would lack.
 const markPresent = `set synchronous_commit = local; select pg_current_xact_id()`
 
-// Flush waits until everything that was committed so far is in the first or the second repository.
-// A standby cannot end a segment, so there it waits only for the complete ones. Flush returns
-// the last observation, in which Insert is where the flushed WAL ends.
+// Flush waits until all commits so far are in the repository that second selects. A standby cannot
+// switch segments, so it waits only for its complete ones. Flush returns the last Progress that it
+// measured, with Insert set to the end of the flushed WAL.
 func (m *Manager) Flush(
 	ctx context.Context, c *session.Client, second bool, report func(done model.Bytes),
 ) (Progress, error) {

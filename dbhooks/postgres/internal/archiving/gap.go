@@ -16,13 +16,13 @@ import (
 	"ferryman/model"
 )
 
-// GapName lists the inherited segments that this node could not archive, one per line.
+// GapName is the file that lists the former primary's segments that this node could not archive.
 const GapName = "ferryman-archive-gap"
 
 // gapCheckEvery is how often the archive is searched for those segments.
 const gapCheckEvery = time.Minute
 
-// Gap returns the inherited segments that the archive may lack, oldest first.
+// Gap returns the former primary's segments that the archive may lack, oldest first.
 func (m *Manager) Gap() []string {
 	text, _ := os.ReadFile(filepath.Join(m.cfg.Dir, GapName)) // usually absent
 	return strings.Fields(string(text))

@@ -24,7 +24,6 @@ type Manager struct {
 	status, secondStatus *model.ArchiveStatus // from Tend
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer,
 	settings *serverconf.Manager,
@@ -32,7 +31,7 @@ func New(
 	return &Manager{cfg: cfg, data: data, dialer: dialer, settings: settings}
 }
 
-// ResetUpkeep forgets the observations of earlier rounds.
+// ResetUpkeep forgets the observations of earlier upkeep rounds.
 func (m *Manager) ResetUpkeep() { m.upkeep = archiveUpkeep{} }
 
 // ExpireTimers makes the next round act as if a long time had passed. It is for tests.

@@ -73,7 +73,8 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 		}
 		p.Oldest = min(cmp.Or(p.Oldest, name[8:]), name[8:])
 	}
-	// The script also fails when only the other repository fails, and while the second one is slow.
+	// Ignore failures of the script that only mean that the other repository fails, or the second
+	// is slow.
 	if second && p.Scripted || marks.Has(p.Failing) || !fsutil.HasAny(dir, p.Failing+".ready") && p.Scripted {
 		p.Failing = ""
 	}
@@ -82,7 +83,7 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 
 func statusDir(data string) string { return filepath.Join(data, wal.DirName, "archive_status") }
 
-// Boundary returns the LSN before which all WAL has left the queue.
+// Boundary returns the LSN before which no WAL is waiting to be archived.
 func (p Progress) Boundary() wal.LSN {
 	var high, low uint64
 	if _, err := fmt.Sscanf(p.Oldest, "%8X%8X", &high, &low); err == nil {
@@ -91,14 +92,14 @@ func (p Progress) Boundary() wal.LSN {
 	return p.Insert - p.Insert%wal.LSN(p.Segment)
 }
 
-// usesPgBackRest reports whether archive_command can reach the repository. It is empty while
-// archive_library is set.
+// usesPgBackRest reports whether archive_command pushes to the repository. The command is empty
+// while archive_library is set.
 func (p Progress) usesPgBackRest() bool {
 	return p.Scripted || !p.second && strings.Contains(p.Command, "pgbackrest")
 }
 
-// bypassedRepository reports whether another command may have taken WAL from the queue since the
-// previous observation, which is zero if there was none. A command that is failing takes nothing.
+// bypassedRepository reports whether another archive_command may have marked WAL as archived since
+// the previous observation, which is zero if there was none. A failing command marks nothing.
 func (p Progress) bypassedRepository(previous Progress) bool {
 	bypasses := func(p Progress) bool { return !p.usesPgBackRest() && p.Failing == "" }
 	if previous.Segment == 0 {

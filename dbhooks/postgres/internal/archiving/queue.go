@@ -29,15 +29,15 @@ import (
 // MarkName is the file in Config.Dir that holds a Mark.
 const MarkName = "ferryman-archive.json"
 
-// Mark is what this node knew about the archive on one timeline.
+// Mark records how far the archive was complete when this node was on a given timeline.
 type Mark struct {
 	System   string `json:"system"`
 	Timeline uint32 `json:"timeline"`
 	// Unarchived is an LSN in the oldest segment that the primary had not archived. It is zero if
 	// this node was the primary.
 	Unarchived uint64 `json:"unarchived,omitempty"`
-	// InheritedBefore is the first timeline that this node wrote itself, as long as segments of
-	// earlier ones are queued.
+	// InheritedBefore is the first timeline that this node wrote itself. It is set only while
+	// segments of earlier timelines are queued.
 	InheritedBefore uint32 `json:"inheritedBefore,omitempty"`
 }
 
@@ -59,8 +59,8 @@ const archiverQuery = `select json_build_object('standby', pg_is_in_recovery(),
 	'failing', (select last_failed_wal from pg_stat_archiver
 		where last_failed_time > coalesce(last_archived_time, '-infinity')))`
 
-// TrackPrimary records how much of the WAL up to own the primary has archived. It returns the LSN
-// from which this standby should retain WAL, also on failure.
+// TrackPrimary records how far the primary has archived, up to this standby's position own. It
+// returns the LSN from which this standby should retain WAL, even together with an error.
 func (m *Manager) TrackPrimary(
 	ctx context.Context, primary *session.Client, own wal.Position, space *model.Disk,
 ) (wal.LSN, error) {
@@ -78,7 +78,8 @@ func (m *Manager) TrackPrimary(
 	}
 	err := fsutil.SaveRecord(m.cfg.Dir, MarkName, Mark{System: own.System,
 		Timeline: own.Timeline, Unarchived: uint64(from) - uint64(from)%a.SegmentSize})
-	// The rest of the slot's limit is for the former primary's return after a failover.
+	// Use half of the slot's limit at most: the former primary needs the rest to rejoin after a
+	// failover.
 	retain := min(model.Bytes(own.LSN-from), replslot.MaxRetainedWAL/2)
 	if space != nil {
 		retain = min(retain, space.Free)
@@ -133,7 +134,7 @@ func (m *Manager) TendQueue(ctx context.Context, in session.Info, p *postmaster.
 		return q.recheckGap(ctx)
 	case promoted:
 		segments := mark.inheritedSegments(wal.ReadBranches(p.Data, in.Timeline), q.SegmentSize)
-		// Otherwise this node was also the previous primary, and inherited nothing.
+		// If both are empty, this node was also the previous primary and inherited no segments.
 		if mark.Unarchived != 0 || len(segments) > 0 {
 			mark.InheritedBefore = in.Timeline
 		}
@@ -189,7 +190,7 @@ func (q queue) queuedBefore(timeline uint32) (segments []string) {
 
 // enqueue queues the segments that this server has, and records the others as a gap.
 func (q queue) enqueue(ctx context.Context, segments []string) error {
-	// It archived them as a standby, unless the command is Ferryman's.
+	// The standby has archived them itself. Only Ferryman's script skips archiving on a replica.
 	if q.Mode == "always" && q.Command != pgbackrest.ArchiveCommand(q.settings.ArchiveDir()) {
 		return nil
 	}
@@ -206,7 +207,7 @@ func (q queue) enqueue(ctx context.Context, segments []string) error {
 	if err := q.setStatus(present, ".done", ".ready"); err != nil {
 		return err
 	}
-	// The former primary began with the oldest segment, but may have archived several at once.
+	// Check both ends: the former primary archived oldest first, but possibly several at once.
 	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) && q.isArchived(ctx, missing[0]) {
 		return nil
 	}
@@ -236,7 +237,8 @@ func (q queue) skipRejected(ctx context.Context, queued []string) error {
 	if q.Failing == "" {
 		*since = time.Time{}
 	}
-	// The script itself limits what waits only for the second repository.
+	// Ignore a segment that only the second repository lacks: the script limits that backlog
+	// itself.
 	if len(queued) == 0 || q.Failing != queued[0] || pgbackrest.ReadMarks(q.settings.ArchiveDir()).Has(q.Failing) {
 		return nil
 	}

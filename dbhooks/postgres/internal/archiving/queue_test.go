@@ -7,7 +7,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-func TestInheritedSegments(t *testing.T) {
+func TestUnarchivedSegmentsOfEarlierTimelinesAreListed(t *testing.T) {
 	t.Parallel()
 	const size = 16 << 20
 	history := []wal.Branch{{Timeline: 1, End: 3*size + 100}, {Timeline: 2, End: 3*size + 200}, {Timeline: 4, End: 4 * size}}

@@ -33,7 +33,7 @@ func (c *archiveClock) observe(p Progress) time.Time {
 		c.pending = c.pending[:n-1]
 	}
 	c.pending = append(c.pending, p)
-	// After a switch, the insert position lies behind the next segment's header.
+	// After a segment switch, the insert position is just past the next segment's header.
 	for len(c.pending) > 0 && c.pending[0].Insert <= p.Boundary()+wal.LongHeaderSize {
 		c.covered, c.pending = c.pending[0], c.pending[1:]
 	}
@@ -106,7 +106,7 @@ func (m *Manager) observe(
 	return status, nil
 }
 
-// secondBacklog returns the limit for the second repository, which gets half of the spare space.
+// secondBacklog returns the second repository's limit on unarchived WAL: half of the usable space.
 func secondBacklog(pending model.Bytes, d *model.Disk, limit pgbackrest.Backlog) pgbackrest.Backlog {
 	if d == nil {
 		return limit
@@ -118,7 +118,7 @@ func secondBacklog(pending model.Bytes, d *model.Disk, limit pgbackrest.Backlog)
 	return half
 }
 
-// lastDrop returns when WAL last left the queue without reaching the repository.
+// lastDrop returns when WAL was last marked as archived without reaching the repository.
 func (m *Manager) lastDrop(p Progress, previous *Progress) time.Time {
 	dir := m.settings.RepositoryDir(p.second)
 	if p.bypassedRepository(*previous) && pgbackrest.RecordDrop(dir) != nil {
@@ -170,7 +170,7 @@ func (m *Manager) DescribeFailure(p Progress) string {
 	return ""
 }
 
-// timeLeft estimates how long WAL can accumulate, given that pending has accumulated in age.
+// timeLeft estimates how much longer WAL can pile up, if pending bytes have piled up during age.
 func timeLeft(pending model.Bytes, age time.Duration, d *model.Disk, limit pgbackrest.Backlog) model.Duration {
 	if d == nil || pending == 0 {
 		return 0

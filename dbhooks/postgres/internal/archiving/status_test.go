@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-func TestArchiveClock(t *testing.T) {
+func TestArchiveClockAdvancesWhenCommitsAreArchived(t *testing.T) {
 	const segmentSize = 16 << 20
 	var clock archiveClock
 	for i, step := range []struct {

@@ -36,7 +36,7 @@ func (m *Manager) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhoo
 	return job, err
 }
 
-// orderBases returns the backups to try, best first, and each one's score from doubt.
+// orderBases returns the backups to try, best first, and the result of Catalog.doubt for each.
 func (j *Job) orderBases(listed Catalog, plan RecoveryPlan) (bases []BaseBackup, doubts map[string]int) {
 	if bases = []BaseBackup{plan.Base}; j.Target.Backup == "" && j.Target.FromBackup == "" {
 		bases = plan.usableBases()
@@ -85,7 +85,8 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (model.Restor
 			return point, nil
 		case badFiles:
 		case errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, model.ErrInvalid):
-			// Every older backup needs the same WAL, but a later one that was passed over may not.
+			// Older backups need the same WAL, so keep only the newer ones that have not been
+			// tried.
 			bases = slices.DeleteFunc(bases, func(b BaseBackup) bool { return b.Start < plan.Base.Start })
 		default:
 			bases = nil
@@ -119,7 +120,7 @@ func (j *Job) restoreBase(
 	}
 }
 
-// usableBases returns the plan's backup and the earlier ones of its span, newest first.
+// usableBases returns the plan's backup and the earlier backups of the same Span, newest first.
 func (p RecoveryPlan) usableBases() []BaseBackup {
 	i := slices.IndexFunc(p.Backups, func(b BaseBackup) bool { return b.Label == p.Base.Label })
 	bases := slices.Clone(p.Backups[:i+1])
@@ -127,8 +128,8 @@ func (p RecoveryPlan) usableBases() []BaseBackup {
 	return bases
 }
 
-// doubt returns 2 if a backup is among the damaged ones or builds on one, 1 if one builds on it,
-// and otherwise 0.
+// doubt rates a backup: 2 if it or an earlier backup of its incremental chain is damaged, 1 if a
+// later backup of the chain is, and otherwise 0.
 func (c Catalog) doubt(label string, damaged []string) (level int) {
 	i := model.Catalog{Backups: c.backups}.Index(label)
 	for _, backups := range [][]model.Backup{c.backups, c.backups[:i+1]} {

@@ -19,13 +19,13 @@ import (
 	"ferryman/model"
 )
 
-// Catalog is the content of a stanza.
+// Catalog describes the backups and the archived WAL of a pgBackRest stanza.
 type Catalog struct {
 	backups []model.Backup // oldest first
 	Spans   []Span         // oldest first
-	// Current reports whether the last span lies on the lineage of the newest primary.
+	// Current reports whether the last Span leads to the newest primary's timeline.
 	Current bool
-	// strays are the backups that belong to a copy of the cluster, and so to no span.
+	// strays are the backups that a promoted copy of the cluster took. They belong to no Span.
 	strays []string
 }
 
@@ -53,8 +53,8 @@ func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out m
 	return out, err
 }
 
-// forgetCoveredGap clears this node's warning about a gap once a later backup exists, which is all
-// that the warning asks for. The catalog's ranges still show the gap.
+// forgetCoveredGap clears this node's warning about an archive gap once a later backup exists,
+// which is the remedy that the warning names. The catalog's ranges still show the gap.
 func (m *Manager) forgetCoveredGap(c Catalog) {
 	gap := m.archive.Gap()
 	if len(gap) == 0 || !c.Current {
@@ -82,8 +82,8 @@ func (c Catalog) ranges() (all []model.RestoreRange) {
 	return all
 }
 
-// basesAfter returns the oldest backup that each span needs for its times after the given one.
-// After a restore, that can be older than the last backup before that time, which was abandoned.
+// basesAfter returns, for each span, the oldest backup needed to restore the times after at. That
+// can be older than the last backup before at, if a restore has abandoned that backup.
 func (c Catalog) basesAfter(at time.Time) (labels []string) {
 	for _, s := range c.Spans {
 		if from, to, _ := s.period(); to.After(at) {
@@ -93,7 +93,7 @@ func (c Catalog) basesAfter(at time.Time) (labels []string) {
 	return labels
 }
 
-// start returns the first LSN that the span, and no span of an earlier lineage, can restore.
+// start returns the first LSN that the span can restore and that earlier lineages do not share.
 func (s Span) start() wal.LSN { return min(max(s.Backups[0].stop, s.fork), s.LastRecord) }
 
 func (s Span) place(at wal.LSN) model.Place {
@@ -161,7 +161,8 @@ func (j *Job) ReadCatalogAfter(ctx context.Context, own wal.Lineage) (c Catalog,
 		for i, b := range a.backups {
 			if _, chosen := a.chosen[b.Timeline]; !chosen && slices.Contains(a.strays, b.Timeline) {
 				c.strays = append(c.strays, b.Label)
-				// Until a later backup exists, nothing shows which database is the one to restore.
+				// If the newest backup is a stray, it is unknown whether its data or the cluster's
+				// are current.
 				c.Current = c.Current && i < len(a.backups)-1
 			}
 			c.backups = append(c.backups, model.Backup{
@@ -237,7 +238,7 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error
 		if err := a.readHistory(ctx, archive, timeline); err != nil {
 			return err
 		}
-		// A recovery reads only the history file of its last timeline, so descendants stay usable.
+		// Drop only the overwritten timeline: recovery along a descendant does not read this file.
 		if want := a.origins[timeline]; want != "" && want != originOf(wal.ParseBranches(a.Histories[timeline])) {
 			delete(a.chosen, timeline)
 			a.overwritten = timeline
@@ -261,9 +262,9 @@ func (a *walArchive) readHistory(ctx context.Context, archive pgbackrest.Archive
 	return err
 }
 
-// dropStrayTimelines removes from a.chosen the timelines that only a backup vouches for, unless
-// they lead to one in the owner record. A copy that owned the repository for a while leaves such
-// backups, and its timeline has a higher number than the cluster's.
+// dropStrayTimelines removes from a.chosen the timelines that are known only from a backup, unless
+// they are ancestors of a timeline in the owner record. A restored copy that owned the repository
+// for a while leaves such backups, on a timeline with a higher number than the cluster's.
 func (a *walArchive) dropStrayTimelines(ctx context.Context, archive pgbackrest.Archive, archived []uint32) error {
 	strays := slices.DeleteFunc(slices.Collect(maps.Keys(a.chosen)), func(timeline uint32) bool {
 		_, recorded := a.origins[timeline]

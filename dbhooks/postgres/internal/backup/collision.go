@@ -21,8 +21,8 @@ type timelineStart struct {
 	at         wal.LSN
 }
 
-// dropForeignTimelines removes from a the segments of each of the cluster's timelines that does
-// not begin in the archive where the history files say.
+// dropForeignTimelines removes from a the segments that another server has archived under one of
+// the cluster's timeline numbers. Such a timeline does not begin at the LSN in the history file.
 func (j *Job) dropForeignTimelines(ctx context.Context, a *walArchive) error {
 	for tip := range a.chosen {
 		line := a.lineage(tip)

@@ -99,7 +99,7 @@ func (j *Job) checkRole(in session.Info) error {
 	return nil
 }
 
-// useDataDirectory makes pgBackRest use the server's spelling of the path, which it insists on.
+// useDataDirectory gives pgBackRest the data directory's path exactly as the server reports it.
 func (j *Job) useDataDirectory(path string) error {
 	j.Tool.Server.Data = path
 	return j.Tool.WriteConfig()
@@ -164,10 +164,10 @@ func CurrentDatabase(s pgbackrest.Stanza) (current pgbackrest.Database) {
 	return current
 }
 
-// pushHistories archives the history files from before archiving began, and those that were
-// discarded. It includes the placeholders, because a restore without Ferryman looks for the latest
-// timeline only as far as the numbers are consecutive. It also replaces the current timeline's file
-// if a copy has overwritten it.
+// pushHistories archives the timeline history files that the repository lacks. That includes
+// wal.PlaceholderHistory files, because a restore without Ferryman stops looking for the latest
+// timeline at the first missing number. It also replaces the current timeline's file if a restored
+// copy has overwritten it.
 func (j *Job) pushHistories(ctx context.Context, d pgbackrest.Database, current uint32) error {
 	archived, err := j.Tool.Archive(d).Histories(ctx)
 	if i := slices.Index(archived, current); i >= 0 && err == nil {
@@ -201,8 +201,8 @@ func (j *Job) flushArchive(ctx context.Context, c *session.Client, in session.In
 	return j.requireSegment(ctx, wal.SegmentName(in.Timeline, flushed.Insert-1, flushed.Segment))
 }
 
-// requireSegment ends the restorable range if the user's own archive_command has reported success
-// for a segment that is not in the repository.
+// requireSegment fails, and records a loss of WAL, if the user's own archive_command has reported
+// success for a segment that is not in the repository.
 func (j *Job) requireSegment(ctx context.Context, segment string) error {
 	stanza, err := j.Tool.Info(ctx)
 	if err != nil {
@@ -233,8 +233,8 @@ func (j *Job) writeArchiveScripts() error {
 	return j.manager.settings.WriteArchiveScripts(j.Repository, j.Second, st, j.data, parameters)
 }
 
-// awaitInheritedSegments gives Tend time to queue the former primary's WAL. Segments that it queues
-// later are archived too, but look like a gap until then.
+// awaitInheritedSegments gives Tend time to queue the former primary's unarchived WAL. Segments
+// that Tend queues later are archived too, but look like a gap until then.
 func (j *Job) awaitInheritedSegments(ctx context.Context, in session.Info) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()

@@ -17,7 +17,7 @@ import (
 // A listing shows only the names of segments. A verification that finds one damaged therefore
 // leaves an empty object with that name beside the owner record, and listings count it as missing.
 
-// damageFolder returns the folder of those objects for a's segments.
+// damageFolder returns the folder of the empty objects that mark a's damaged segments.
 func (j *Job) damageFolder(a *walArchive) string {
 	return path.Join(j.manager.OwnerFolder(j.Repository), "damaged-"+a.Database.System())
 }

@@ -15,8 +15,8 @@ import (
 	"ferryman/internal/backupstore"
 )
 
-// The repository's owner stores which folders it has found complete. A new agent, another node or a
-// new cluster then need not list them all again.
+// The cluster that owns a repository stores there which WAL folders have all their segments. A new
+// agent, another node or a new cluster then need not list those folders again.
 
 // folderIndex holds the completeFolders of each database of a stanza, by archiveKey.
 type folderIndex map[string]completeFolders
@@ -78,8 +78,9 @@ func (m *Manager) knownFolders(ctx context.Context, r dbhooks.Repository, d pgba
 	return own, err
 }
 
-// saveFolderIndex stores what this process has listed, if that is newer and saves any requests. The
-// caller has just found that the cluster owns the repository.
+// saveFolderIndex writes this process's folderIndex to the repository, if it is newer and would
+// save later listings any requests. The caller must have checked that the cluster owns the
+// repository.
 func (m *Manager) saveFolderIndex(ctx context.Context, job dbhooks.BackupJob) {
 	if err := m.updateFolderIndex(ctx, job.Repository); err != nil {
 		job.Notef("cannot write %s, so other nodes may have to list the whole WAL archive: %v",

@@ -106,7 +106,7 @@ func (m *Manager) newJobDir() (string, error) {
 	return os.MkdirTemp(jobs, strconv.Itoa(os.Getpid())+"-")
 }
 
-// begin announces a task. total is zero if it is unknown.
+// begin starts reporting the progress of a task. total is zero if it is unknown.
 func (j *Job) begin(what string, total model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -114,7 +114,7 @@ func (j *Job) begin(what string, total model.Bytes) {
 	j.Report(j.task)
 }
 
-// advance reports progress of a task that no process measures.
+// advance adds done to the progress of a task that uses neither watch nor count.
 func (j *Job) advance(done model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -122,7 +122,7 @@ func (j *Job) advance(done model.Bytes) {
 	j.Report(j.task)
 }
 
-// watch makes the I/O of a process and its descendants the measure of the current task.
+// watch measures the current task's progress by the I/O of a process and its descendants.
 func (j *Job) watch(pid int) {
 	j.count(func() (done model.Bytes) {
 		for _, pid := range append(postmaster.DescendantsOf(pid), pid) {
@@ -133,7 +133,7 @@ func (j *Job) watch(pid int) {
 	})
 }
 
-// count makes a function the measure of the current task.
+// count measures the current task's progress by calling done.
 func (j *Job) count(done func() model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -112,8 +112,8 @@ func listFolders(ctx context.Context, archive archiveLister, folders []string, p
 	return listed, err
 }
 
-// trusted returns those of the existing folders that need not be read now. Retention may have
-// removed part of the first one.
+// trusted returns the existing folders that are known to be complete and need not be listed now. It
+// never includes the first folder, of which retention may have removed a part.
 func (known completeFolders) trusted(existing []string) completeFolders {
 	complete := slices.DeleteFunc(slices.Clone(existing[min(1, len(existing)):]), func(folder string) bool {
 		return known[folder] == 0
@@ -126,8 +126,8 @@ func (known completeFolders) trusted(existing []string) completeFolders {
 	return trusted
 }
 
-// firstFolderFor returns the folder of the newest backup from which WAL leads to own, or "". The
-// earlier folders say nothing about how own can continue.
+// firstFolderFor returns the WAL folder of the newest backup in the past of position own, or "". A
+// standby at own needs no earlier folder.
 func (a *walArchive) firstFolderFor(own wal.Lineage) string {
 	line := Lineage(append(slices.Clone(own.Ancestors), wal.Branch{Timeline: own.Timeline, End: ^wal.LSN(0)}))
 	for _, b := range slices.Backward(a.backups) {

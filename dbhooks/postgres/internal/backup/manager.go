@@ -38,7 +38,6 @@ type Manager struct {
 	keyErr error      // why a replica's secrets do not work, from Tend
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, monitor *monitor.Monitor, settings *serverconf.Manager,

@@ -87,8 +87,8 @@ func (m *Manager) ReadOwner(ctx context.Context, r dbhooks.Repository) (o Owner,
 	return o, nil
 }
 
-// withoutSuccessors returns o without the timelines that were recorded after the last one that
-// leads to the server in data, which is on the given timeline. Those are later owners'.
+// withoutSuccessors returns o without the timelines that later owners have recorded: those after
+// the last entry that is the given timeline of the server in data, or an ancestor of it.
 func (o Owner) withoutSuccessors(system string, timeline uint32, data string) Owner {
 	ancestors := wal.ReadBranches(data, timeline)
 	origins := map[uint32]string{timeline: originOf(ancestors)}
@@ -115,8 +115,8 @@ func (o Owner) newestFollowed(system string) (newest uint32) {
 	return newest
 }
 
-// withoutAbandoned returns o without the later timelines that the cluster began itself before it
-// went back to its source's, as after a promotion by mistake. They would count as the newest.
+// withoutAbandoned returns o without the timelines that a standby cluster began, as by a mistaken
+// promotion, before it followed its source again. They would otherwise count as the newest.
 func (o Owner) withoutAbandoned(system string, timeline uint32, data string) Owner {
 	o.Timelines = slices.DeleteFunc(slices.Clone(o.Timelines), func(t OwnedTimeline) bool {
 		return t.System == system && t.Timeline > timeline && !t.Followed &&
@@ -125,8 +125,8 @@ func (o Owner) withoutAbandoned(system string, timeline uint32, data string) Own
 	return o
 }
 
-// checkOwner fails if another cluster owns the job's repository. The owner of a second repository
-// says nothing about which cluster may accept writes.
+// checkOwner fails if another cluster owns the job's repository. For a second repository the error
+// does not advise a demotion, because its owner need not be the cluster that accepts writes.
 func checkOwner(job dbhooks.BackupJob, o Owner) error {
 	claim := backupstore.Claim{Cluster: job.Repository.Cluster, CanDemote: !job.Second}
 	if err := claim.Check(o.Owner); err != nil {
@@ -144,7 +144,7 @@ func (j *Job) requireOwnership(ctx context.Context) error {
 	return cmp.Or(err, checkOwner(j.BackupJob, o))
 }
 
-// with returns o with the given timeline.
+// with returns o with the given timeline added.
 func (o Owner) with(t OwnedTimeline) Owner {
 	o.Timelines = slices.Clone(o.Timelines)
 	i := slices.IndexFunc(o.Timelines, func(known OwnedTimeline) bool {
@@ -159,7 +159,7 @@ func (o Owner) with(t OwnedTimeline) Owner {
 }
 
 // claim replaces the record o with one that has this cluster as the owner, and the given timelines.
-// promoted reports that this cluster was a standby.
+// promoted means that this cluster was a standby cluster until now.
 func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, promoted bool, timelines []OwnedTimeline) error {
 	next := Owner{backupstore.Owner{Cluster: r.Cluster}, timelines}
 	if o.Cluster == r.Cluster {

@@ -12,7 +12,7 @@ import (
 	"ferryman/internal/backupstore"
 )
 
-func TestStandbyForgetsTimelinesThatItAbandoned(t *testing.T) {
+func TestOwnerRecordDropsTimelinesThatAStandbyClusterAbandoned(t *testing.T) {
 	data := t.TempDir()
 	if err := os.Mkdir(filepath.Join(data, wal.DirName), 0o700); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func TestStandbyForgetsTimelinesThatItAbandoned(t *testing.T) {
 	}
 }
 
-func TestLosingTheSecondRepositoryIsNoReasonToDemote(t *testing.T) {
+func TestForeignOwnerOfSecondRepositoryGivesNoAdviceToDemote(t *testing.T) {
 	job := dbhooks.BackupJob{Repository: dbhooks.Repository{Cluster: "west"}, Second: true}
 	owner := Owner{Owner: backupstore.Owner{Cluster: "east", Replaced: "west"}}
 	if err := checkOwner(job, owner); err == nil || strings.Contains(err.Error(), "demote") {

@@ -20,13 +20,14 @@ type RecoveryPlan struct {
 	target conf.Setting
 	// exclusive reports that the target is the first record to leave out.
 	exclusive bool
-	// found is where a search has found the target.
+	// found is the position of the target's WAL record, if a search was needed.
 	found model.Place
-	// limit is an LSN after which no record is replayed, or 0 if only the recovery can tell.
+	// limit is an LSN after which no record is replayed, or 0 if that is unknown before the
+	// recovery.
 	limit wal.LSN
 	// next is the first backup of the span that began after the target, or "".
 	next string
-	// repeats is what an earlier recovery reached, if this one is to stop at the same commit.
+	// repeats is the end point of an earlier recovery, if this one must stop at the same commit.
 	repeats *model.RestorePoint
 }
 
@@ -78,8 +79,8 @@ func (c Catalog) plan(t model.RestoreTarget, reach model.Place) (RecoveryPlan, e
 			return s.planTime(t.Time), nil
 		}
 	}
-	// Only the recovery can show whether a commit in the first backup's last second makes the
-	// target unreachable.
+	// A backup's end is known only to the second. Accept a time within that second for the first
+	// backup: the recovery will show whether it is reachable.
 	for _, s := range slices.Backward(c.Spans) {
 		from, _, ok := s.period()
 		if ok && !s.Alone && t.Time.Before(from) && !t.Time.Before(s.Backups[0].ended) && !t.Time.Before(s.since) {

@@ -34,7 +34,7 @@ const restoreRecordName = "ferryman-restore.json"
 type restoreRecord struct {
 	ID     uint64              `json:"id"`
 	Target model.RestoreTarget `json:"target,omitzero"`
-	// Found is where a search has found Target.
+	// Found is the position of Target's WAL record, if a search was needed.
 	Found model.Place `json:"found,omitzero"`
 	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy
 	// began.
@@ -45,7 +45,8 @@ type restoreRecord struct {
 	Volumes [][2]string `json:"volumes"`
 	// HasSettings reports that the copy has the primary's ALTER SYSTEM settings.
 	HasSettings bool `json:"hasSettings,omitempty"`
-	// Aside is the suffix for the old data, once activation has begun. Preserved is their path.
+	// Aside is the suffix of the old data's directories, set once activation has begun. Preserved
+	// is their path.
 	Aside     string `json:"aside,omitempty"`
 	Preserved string `json:"preserved,omitempty"`
 	Vacated   bool   `json:"vacated,omitempty"`
@@ -189,10 +190,10 @@ func (c *RestoredCopy) finishRecovery(
 	return point, err
 }
 
-// isClone reports whether the copy's source keeps running beside it.
+// isClone reports whether the backed-up cluster keeps running, instead of being replaced.
 func (c *RestoredCopy) isClone() bool { return c.Dir != "" || c.Epoch == 0 && !c.TakeOver }
 
-// archiveSettings name places that belong to a clone's source.
+// archiveSettings are the settings that refer to the WAL archive of a clone's source.
 var archiveSettings = []string{
 	"archive_command", "archive_library", "archive_cleanup_command", "recovery_end_command", conf.RestoreSetting,
 }
@@ -235,7 +236,7 @@ func (c *RestoredCopy) detachSubscriptions(ctx context.Context, client *session.
 }
 
 // keptSettings returns the settings that the scratch server records in pg_control and the WAL. They
-// are those of this node's next start, which would otherwise have to raise its own.
+// match this node's next start, which would otherwise have to raise its limits to the backup's.
 func (c *RestoredCopy) keptSettings(ctx context.Context) ([]conf.Setting, error) {
 	values, tracks, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
 	if err != nil {
@@ -326,8 +327,8 @@ func (r restoreRecord) volumes() (here datadir.Volumes) {
 	return here
 }
 
-// refreshCopy restores the copy again if the cluster may have used its timeline number, or if a
-// start of the server has cleared away an interrupted activation.
+// refreshCopy repeats the restore if the cluster may have used the copy's timeline number since, or
+// if a server start has removed the copy after an interrupted activation.
 func (m *Manager) refreshCopy(
 	ctx context.Context, job dbhooks.BackupJob, r restoreRecord, data string,
 ) (restoreRecord, error) {
@@ -385,7 +386,8 @@ func (m *Manager) activate(ctx context.Context, r *restoreRecord, data string) e
 	next := st
 	next.Initialised, next.Blank, next.Stock, next.System = st.Epoch == 0, "", false, r.System
 	next.Torn, next.Spare, next.Spared, next.Rewound = false, "", 0, ""
-	// Until its promotion the server is a standby, whose archiver can pass over the copy's WAL.
+	// The server starts as a standby and may skip archiving the copy's WAL. The mark requeues that
+	// WAL.
 	mark := archiving.Mark{System: r.System, Timeline: r.Timeline}
 	if ancestors := wal.ReadBranches(data, r.Timeline); len(ancestors) > 0 {
 		mark.Unarchived = uint64(ancestors[len(ancestors)-1].End)
@@ -447,8 +449,8 @@ func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *res
 		fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r))
 }
 
-// sideCopySettings are in a side copy's postgresql.auto.conf, which overrides any other file that
-// it may be started with.
+// sideCopySettings go into postgresql.auto.conf of a copy that is restored beside the database, so
+// that they override any configuration file that the copy is started with.
 var sideCopySettings = []conf.Setting{
 	conf.Set("archive_mode", "off"), conf.Set("archive_command", "false"), conf.Set("max_logical_replication_workers", "0"),
 	conf.Set("synchronous_standby_names", ""),

@@ -60,7 +60,7 @@ func (j *Job) NewCopy(ctx context.Context, p RecoveryPlan) (c *RestoredCopy, err
 	return c, c.checkTablespaces(ctx)
 }
 
-// FinalVolumes returns where the copy belongs if it replaces the node's data.
+// FinalVolumes returns the directories that the copy will occupy if it replaces the node's data.
 func (c *RestoredCopy) FinalVolumes() (datadir.Volumes, error) {
 	old, err := datadir.VolumesOf(c.data)
 	if err != nil {
@@ -178,7 +178,7 @@ func (c *RestoredCopy) recoverySettings() []conf.Setting {
 	return append(all, originSettings(c.Plan.Database.Major())...)
 }
 
-// originSettings let replay track as many replication origins as it does before PostgreSQL 18.
+// originSettings raises the limit on replication origins, which is separate since PostgreSQL 18.
 func originSettings(major int) []conf.Setting {
 	if major < 18 {
 		return nil

@@ -15,7 +15,7 @@ import (
 // backup it was started on, even at a rollback, and never finds a subtransaction. Ferryman looks
 // for the record itself, refuses whatever is ambiguous, and recovers to the record's LSN.
 
-// match is a record that the target describes.
+// match is a WAL record that fits the restore target.
 type match struct {
 	wal.Mark
 	span Span
@@ -28,7 +28,7 @@ func (m match) String() string {
 		m.span.Line.timelineAt(m.Start))
 }
 
-// addMatch adds m unless a lineage that shares the record has done so.
+// addMatch appends m, unless the same record was already found through another lineage.
 func addMatch(all []match, m match) []match {
 	if slices.ContainsFunc(all, func(known match) bool { return known.place() == m.place() }) {
 		return all
@@ -94,8 +94,8 @@ func (c Catalog) spansFrom(label string) (spans []Span) {
 	return spans
 }
 
-// findRestorePoint returns the newest restore point with the name, and any others since the backup
-// from which the restore would start. Reading the whole archive could take hours.
+// findRestorePoint returns the newest restore point with the target's name, and its duplicates
+// since the backup that the restore would use. It reads no further back, which could take hours.
 func (s *search) findRestorePoint(ctx context.Context, spans []Span) (found []match, err error) {
 	base := s.Target.FromBackup
 	for i := len(spans) - 1; i >= 0 && base == "" && err == nil; i-- {

@@ -26,7 +26,7 @@ type walArchive struct {
 	origins map[uint32]string
 	// overwritten is the newest of the cluster's timelines whose history file is another server's.
 	overwritten uint32
-	// damaged holds the segments that are left out of segments for that reason.
+	// damaged holds the segments that are left out of the field segments because they are damaged.
 	damaged []string
 	// foreign holds the cluster's timelines under whose numbers another server has archived WAL.
 	foreign []uint32
@@ -45,8 +45,8 @@ type BaseBackup struct {
 	ended       time.Time // truncated to a second
 }
 
-// checkPositions fails if decodeBackup would take a position in an unknown format for none. The
-// backups of old versions of pgBackRest have no LSNs.
+// checkPositions fails on an LSN in an unknown format, which decodeBackup would treat as absent. An
+// absent LSN is valid, because old versions of pgBackRest record none.
 func checkPositions(backups []pgbackrest.Backup) error {
 	for _, b := range backups {
 		for _, lsn := range []string{b.LSN.Start, b.LSN.Stop} {
@@ -155,15 +155,15 @@ type Span struct {
 	Line    Lineage
 	Backups []BaseBackup // those that can be recovered along it, oldest first
 	last    uint64       // the number of its last segment
-	// Gap is why it ends although later WAL was written, or "".
+	// Gap explains why the span ends although later WAL was written, or is "".
 	Gap string
 	// since and until limit the period in which the cluster was on this lineage, if they are set.
 	since, until time.Time
 	// fork is the LSN at which the lineage left the previous one.
 	fork wal.LSN
-	// idle reports that its WAL is known to contain no commit.
+	// idle reports that the span's WAL is known to contain no commit.
 	idle bool
-	// Alone reports that it is one backup of a standby, whose WAL is in no archived segment.
+	// Alone reports that the span is one backup of a standby, whose WAL is in no archived segment.
 	Alone bool
 	wal.SegmentSummary
 }
@@ -176,7 +176,7 @@ func (a *walArchive) spans() (all []Span, current bool) {
 	var previous Lineage
 	for i, tip := range timelines {
 		later := timelines[i+1:]
-		// A restore abandons commits even if the archive never got them.
+		// Skip a timeline that a later one continues, unless the later one began with a restore.
 		if slices.ContainsFunc(later, func(next uint32) bool {
 			return a.continues(next, tip) && !wal.StoppedAtTarget(a.Histories[next], tip)
 		}) {
@@ -197,7 +197,7 @@ func (a *walArchive) spans() (all []Span, current bool) {
 	return all, current
 }
 
-// leaves returns the LSN up to which l equals other.
+// leaves returns the LSN at which l and other diverge.
 func (l Lineage) leaves(other Lineage) (at wal.LSN) {
 	for i := 0; i < min(len(l), len(other)) && l[i].Timeline == other[i].Timeline; i++ {
 		if at = min(l[i].End, other[i].End); l[i].End != other[i].End {

@@ -34,7 +34,7 @@ func testArchive(segments map[uint32][][2]uint64, histories map[uint32]string, b
 	return a
 }
 
-func TestSpans(t *testing.T) {
+func TestArchivedWALIsSplitIntoSpansAtGapsAndForks(t *testing.T) {
 	type runs = map[uint32][][2]uint64
 	fork := map[uint32]string{2: "1\t0/5000100\tno recovery target specified\n"}
 	endingAt := func(lastRecord wal.LSN) *walArchive {

@@ -46,7 +46,7 @@ func (j *Job) backUpStandby(ctx context.Context) (label string, err error) {
 		return "", err
 	}
 	defer func() {
-		// The backup is complete without that, and the next one or a verification tries again.
+		// A failed cleanup does not fail the backup. The next backup or verification retries it.
 		if failed := j.manager.removeCopies(context.WithoutCancel(ctx), j.data, verifySuffix); failed != nil {
 			j.Notef("cannot remove the temporary copy of the database: %v", failed)
 		}
@@ -108,8 +108,8 @@ func (j *Job) needsFullCopy(ctx context.Context, in session.Info) (bool, error) 
 		return false, fmt.Errorf("this node's WAL ends at LSN %s, before that of backup %s; the backup will "+
 			"be taken once a node has caught up", in.LSN, newest.Label)
 	}
-	// An increment of an online backup would check page checksums, and report the pages that only
-	// the copy's WAL repairs.
+	// Never build on an online backup: pgBackRest would then verify page checksums, and report the
+	// torn pages that the copy's WAL repairs.
 	return j.Full || newest.Standby == nil, nil
 }
 
@@ -162,7 +162,7 @@ func (j *Job) settleCopy(
 			"checkpoint; the backup can be taken after the next one, so wait or run CHECKPOINT there")
 	}
 	if contents.LastRecord == start.LSN {
-		// The source was shut down. pg_control names the only record, so there is nothing to
+		// The backup's only WAL record is the source's shutdown checkpoint, so there is nothing to
 		// replay.
 		err = fsutil.RemoveFiles(data, control.BackupLabelName)
 	} else {
@@ -225,9 +225,9 @@ func (j *Job) recoverCopy(ctx context.Context, program string, major int, data s
 // noArchive restricts a recovery to the WAL in pg_wal.
 var noArchive = []conf.Setting{conf.Set(conf.RestoreSetting, "exit 1")}
 
-// endsWithOwnWAL reports whether the plan's target is the end of a standby's backup. PostgreSQL
-// recognizes most targets only at a later record, which may not exist, so such a recovery has none.
-// It still fails unless it reaches the consistent point in pg_control.
+// endsWithOwnWAL reports whether the plan ends where a standby's backup ends. Such a recovery runs
+// without a target, because PostgreSQL recognizes most targets only at a later record, which may
+// not exist. It still fails unless it reaches the consistent point in pg_control.
 func (p RecoveryPlan) endsWithOwnWAL() bool {
 	return p.Base.Standby != nil && (p.target.Name == "recovery_target" ||
 		p.target.Name == "recovery_target_lsn" && p.LastRecord < p.Base.stop)

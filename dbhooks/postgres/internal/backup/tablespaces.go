@@ -30,7 +30,7 @@ import (
 // liveTablespace is a tablespace of the running cluster.
 type liveTablespace struct {
 	Dir string
-	// Linked is when a node got it, by CREATE TABLESPACE or by a later clone.
+	// Linked is when a node's link to it was created, by CREATE TABLESPACE or by a later clone.
 	Linked session.Instant
 }
 
@@ -75,8 +75,8 @@ func creationTimes(live map[string]liveTablespace, recorded map[string]time.Time
 	return times
 }
 
-// creationTimesPath is where the repository keeps those times, which a clone or a restore would
-// otherwise reset.
+// creationTimesPath is where the repository keeps the tablespaces' creation times. The times of the
+// local links are reset by a clone or a restore.
 func (j *Job) creationTimesPath() string {
 	return path.Join(j.manager.OwnerFolder(j.Repository), "tablespaces.json")
 }
@@ -94,8 +94,8 @@ func (j *Job) readCreationTimes(ctx context.Context) (times map[string]time.Time
 	return times, err
 }
 
-// recordCreationTimes also forgets the tablespaces that are gone: after a restore, a new one can
-// have the same OID.
+// recordCreationTimes saves the live tablespaces' creation times. It forgets dropped tablespaces,
+// because after a restore a new one can have the same OID.
 func (j *Job) recordCreationTimes(ctx context.Context, system string) error {
 	recorded, err := j.readCreationTimes(ctx)
 	times := creationTimes(j.liveTablespaces(ctx, system), recorded)
@@ -163,8 +163,8 @@ func (j *Job) excludeNewTablespaces(ctx context.Context, c *model.Catalog, syste
 	return nil
 }
 
-// withoutPeriod removes the times after from, up to the end of the first of the later backups. The
-// positions stay, because only the WAL could tell where a time lies.
+// withoutPeriod cuts the time between from and the end of later[0] out of the ranges. Their LSNs
+// stay covered, because mapping a time to an LSN would require reading the WAL.
 func withoutPeriod(ranges []model.RestoreRange, from time.Time, later []model.Backup) (kept []model.RestoreRange) {
 	for _, r := range ranges {
 		if !r.To.After(from) || len(later) > 0 && !r.From.Before(later[0].Ended) {

@@ -108,7 +108,7 @@ func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *sess
 
 func (c *RestoredCopy) countFiles() (n int) {
 	for _, v := range c.dirs {
-		// The server reports a directory that cannot be read.
+		// Errors can be ignored: the server itself fails on an unreadable directory.
 		_ = filepath.WalkDir(v.Dir, func(string, fs.DirEntry, error) error { n++; return nil })
 	}
 	return n
@@ -121,7 +121,8 @@ func (c *RestoredCopy) awaitPause(ctx context.Context, s *scratchServer) (*sessi
 	}
 	var replayed wal.LSN
 	err = s.await(ctx, func() (bool, error) {
-		// PostgreSQL cannot pause, and ends recovery, if it has not accepted connections by then.
+		// PostgreSQL ends recovery instead of pausing if it reaches the target before it accepts
+		// connections.
 		err := client.Query(ctx, `select to_json(case when not pg_is_in_recovery() then pg_last_wal_replay_lsn()
 			when pg_is_wal_replay_paused() then pg_last_wal_replay_lsn() else '0/0' end)`, &replayed)
 		return replayed != 0, err
@@ -204,7 +205,7 @@ func (c *RestoredCopy) runCheck(ctx context.Context, s *scratchServer, program s
 	return checkFailure(cmd.Args[0], err, output.String())
 }
 
-// corruptionSigns match what pg_checksums, pg_amcheck and a reading server say of damaged data.
+// corruptionSigns match the corruption messages of pg_checksums, pg_amcheck and the server.
 var corruptionSigns = regexp.MustCompile(`checksum verification failed|Bad checksums: +[1-9]|invalid page|` +
 	`could not read blocks? .*: read (only )?\d|could not open file .*: No such file|` +
 	`could not access status of transaction|(missing|unexpected) chunk|corrupt|invalid memory alloc|` +
@@ -214,8 +215,8 @@ var corruptionSigns = regexp.MustCompile(`checksum verification failed|Bad check
 var shortageSigns = regexp.MustCompile(`out of (shared )?memory|No space left|Too many open files|` +
 	`Input/output error|server closed the connection`)
 
-// checkFailure returns the error for a check that has failed. Only evidence makes it damage, which
-// discredits the backup and causes a full one.
+// checkFailure returns the error for a failed check. The backup counts as damaged only if the
+// output shows corruption, because that marks the backup as suspect and triggers a full backup.
 func checkFailure(program string, err error, output string) error {
 	said := strings.Join(strings.Fields(output), " ")
 	if corruptionSigns.MatchString(output) && !shortageSigns.MatchString(output) {

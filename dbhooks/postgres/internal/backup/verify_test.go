@@ -7,7 +7,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-func TestOnlyEvidenceCountsAsDamage(t *testing.T) {
+func TestFailedCheckCountsAsDamageOnlyWithCorruptionMessage(t *testing.T) {
 	for output, want := range map[string]bool{
 		`ERROR:  invalid page in block 1 of relation base/5/16384`:                                true,
 		`ERROR:  missing chunk number 0 for toast value 16390 in pg_toast_16384`:                  true,

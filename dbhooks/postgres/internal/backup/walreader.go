@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-// markReader reads the marks in archived WAL, and fetches no segment twice for them.
+// markReader reads wal.Mark records from archived WAL, and fetches each segment only once.
 type markReader struct {
 	*Job
 	// wanted selects the marks to keep. It is called concurrently.

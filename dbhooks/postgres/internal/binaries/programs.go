@@ -78,7 +78,7 @@ func (s *Set) SetServer(path string) {
 	s.started = path
 }
 
-// programVersion is the version that a file printed.
+// programVersion caches the output of --version for one executable file.
 type programVersion struct {
 	file   os.FileInfo
 	number string

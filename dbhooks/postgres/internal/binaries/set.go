@@ -17,7 +17,6 @@ type Set struct {
 	version programVersion
 }
 
-// New returns the Set of one node.
 func New(cfg dbhooks.Config, data *datadir.Dir) *Set {
 	return &Set{cfg: cfg, data: data}
 }

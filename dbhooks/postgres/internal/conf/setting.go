@@ -27,7 +27,6 @@ func IsBelow(value string, least int) bool {
 	return err == nil && n < least
 }
 
-// Set returns the setting that assigns value to name.
 func Set(name, value string) Setting { return Setting{name, value} }
 
 // String formats the setting as a line of postgresql.conf.

@@ -11,8 +11,8 @@ import (
 // StandbyNames is the setting that selects the synchronous standbys.
 const StandbyNames = "synchronous_standby_names"
 
-// SyncSetting is the cluster's value for synchronous_standby_names. By is false if the cluster does
-// not manage it.
+// SyncSetting is the cluster's value for synchronous_standby_names. Managed is false if the cluster
+// leaves the setting to the user.
 type SyncSetting struct {
 	Managed bool   `json:"by"`
 	Names   string `json:"names"`
@@ -21,7 +21,7 @@ type SyncSetting struct {
 // longestName is the length in bytes to which PostgreSQL truncates a standby's name.
 const longestName = 63
 
-// FewerStandbys compares the numbers in two values of synchronous_standby_names.
+// FewerStandbys reports whether the synchronous_standby_names a waits for fewer standbys than b.
 func FewerStandbys(a, b string) bool {
 	has, _ := ParseStandbyNames(a)
 	needs, _ := ParseStandbyNames(b)

@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestConfirmsParsesStandbyNames(t *testing.T) {
+func TestParseStandbyNames(t *testing.T) {
 	t.Parallel()
 	for names, want := range map[string]struct {
 		replicas int
@@ -23,7 +23,7 @@ func TestConfirmsParsesStandbyNames(t *testing.T) {
 	}
 }
 
-func FuzzConfirms(f *testing.F) {
+func FuzzParseStandbyNames(f *testing.F) {
 	f.Add("(", `a"b`)
 	f.Fuzz(func(t *testing.T, names, addr string) {
 		ParseStandbyNames(names)

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-func TestValueMeansComparesSettingWithText(t *testing.T) {
+func TestValueEqualsComparesSettingWithConfigurationText(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		value Value

@@ -26,7 +26,7 @@ type File struct {
 	Modified   time.Time
 }
 
-// Values of control.state, which is PostgreSQL's DBState.
+// Values of File.State, which is PostgreSQL's DBState.
 const (
 	ShutDown           = 1 // as a primary
 	ShutDownInRecovery = 2
@@ -50,7 +50,7 @@ var knownControlVersions = []uint32{1100, 1201, 1300, 1700, 1800}
 // of damage.
 var ErrUnknownVersion = errors.New("unsupported pg_control version")
 
-// Read reads the control file in data. It leaves an unknown version to pg_controldata.
+// Read reads the control file in data. For an unknown version, it runs pg_controldata.
 func Read(data string) (File, error) {
 	path := filepath.Join(data, "global", "pg_control")
 	raw, err := os.ReadFile(path)

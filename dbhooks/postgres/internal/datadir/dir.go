@@ -23,7 +23,7 @@ import (
 type Dir struct {
 	cfg dbhooks.Config
 
-	// Operations is shared by operations. Upkeep takes it exclusively to change their files.
+	// Operations is read-locked by operations, and write-locked by upkeep that changes their files.
 	Operations sync.RWMutex
 	// Reserve returns the space that restores and unarchived WAL leave free on a file system.
 	Reserve func(size model.Bytes) model.Bytes
@@ -34,7 +34,6 @@ type Dir struct {
 	preserved []model.Aside
 }
 
-// New returns the Dir of one node.
 func New(cfg dbhooks.Config) *Dir {
 	return &Dir{cfg: cfg, Reserve: pgbackrest.Reserve}
 }

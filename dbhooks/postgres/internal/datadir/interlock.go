@@ -58,8 +58,8 @@ func Exempt(data string, pid int) error {
 	return errors.Join(err, f.Close())
 }
 
-// GenerateConfig writes the server's configuration. The interlock comes last, because text resets
-// every recovery target.
+// GenerateConfig writes the server's configuration. The interlock is an invalid recovery target, so
+// it is included after text, which resets every recovery target.
 func (d *Dir) GenerateConfig(data string, text []byte) error {
 	text = fmt.Appendln(text, conf.Set("include_if_exists", filepath.Join(data, conf.InterlockName)))
 	return fsutil.Generate(filepath.Join(d.cfg.Dir, conf.GeneratedName), text)
@@ -105,8 +105,8 @@ func (d *Dir) HostSettings(data string) (map[string]string, error) {
 	return conf.ReadWithAuto(d.HostConfig(data), data)
 }
 
-// SetInterlock reports whether the interlock is in place. If not, as on a full disk or with a
-// read-only configuration, the caller falls back to standby.signal.
+// SetInterlock installs the interlock against manual starts, and reports whether that worked. If
+// not, as on a full disk or with a read-only configuration, the caller uses standby.signal.
 func (d *Dir) SetInterlock(data string) bool {
 	d.RecordLeftoverTargets(data)
 	pid := 0

@@ -24,8 +24,8 @@ const (
 // NewSuffix returns prefix followed by the current time, as the suffix of spare directories.
 func NewSuffix(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
 
-// volumesName is the file that lists every volume that has had spare directories. Those can outlive
-// the links to the volume.
+// volumesName is the file that lists every volume that has had spare directories. The list is
+// needed to find those directories once the data directory no longer links to the volume.
 const volumesName = "ferryman-volumes"
 
 // UsedVolumes returns the directories that UseVolumes has recorded.

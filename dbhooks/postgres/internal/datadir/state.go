@@ -30,7 +30,7 @@ type State struct {
 	Torn  bool   `json:"torn,omitempty"`
 	Spare string `json:"spare,omitempty"`
 	// Spared is the primary's LSN at the last clone from a backup or a standby, or MaxUint64 until
-	// that clone is complete. If the data never reach this LSN, such a clone does not work.
+	// it is complete. If the data never reach this LSN, the next clone copies the primary.
 	Spared uint64           `json:"spared,omitempty"`
 	Sync   conf.SyncSetting `json:"sync,omitzero"`
 	// Rewound is the address of the server to which the data were rewound or restored, until they
@@ -136,8 +136,8 @@ func (st State) JoinRemote(epoch uint64) (next State, err error) {
 	return next, err
 }
 
-// FenceIfPromotedByHand records a promotion that a restart would hide: the data then start as a
-// standby, on a timeline that the source does not have.
+// FenceIfPromotedByHand marks a standby cluster's node as fenced if an operator has promoted it. A
+// restart would hide that: the data start as a standby, on a timeline that the source lacks.
 func (d *Dir) FenceIfPromotedByHand(st *State, data string) error {
 	if !st.FollowsRemote() || d.SystemID(*st) == "" || !control.RanAsPrimary(data) {
 		return nil

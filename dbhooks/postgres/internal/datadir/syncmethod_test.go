@@ -2,7 +2,7 @@ package datadir
 
 import "testing"
 
-func TestSuitsSyncfs(t *testing.T) {
+func TestSyncfsNeedsRecentVersionsAndLittleUnwrittenData(t *testing.T) {
 	t.Parallel()
 	const calm = "MemTotal:       24683716 kB\nDirty:              2048 kB\nWriteback:             0 kB\nWritebackTmp: 0 kB\n"
 	for _, c := range []struct {

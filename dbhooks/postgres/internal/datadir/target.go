@@ -33,8 +33,8 @@ func (d *Dir) configuredTargets(data string) (targets []conf.Setting, err error)
 	return targets, err
 }
 
-// RecordLeftoverTargets declares the configured targets to be leftovers. A failure, as on a full
-// disk, keeps the previous list and must not hold up a start or a promotion.
+// RecordLeftoverTargets writes the configured recovery targets to LeftoversName. A failure, as on a
+// full disk, keeps the previous list and must not hold up a start or a promotion.
 func (d *Dir) RecordLeftoverTargets(data string) {
 	targets, err := d.configuredTargets(data)
 	if err == nil && makeInterlockDir(data) == nil {

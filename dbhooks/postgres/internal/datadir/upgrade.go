@@ -51,7 +51,7 @@ type Upgrade struct {
 	New  Volumes `json:"new,omitempty"`
 	// Role is the superuser that initdb created.
 	Role string `json:"role,omitempty"`
-	// Logical reports that the new version needs wal_level logical, for a reserve.
+	// Logical reports that the new version needs wal_level logical; see package reserve.
 	Logical bool `json:"logical,omitempty"`
 	// Slots are the users' logical replication slots at the final checkpoint.
 	Slots []UpgradeSlot `json:"slots,omitempty"`

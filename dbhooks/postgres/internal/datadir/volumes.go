@@ -68,7 +68,6 @@ func VolumesOf(data string) (Volumes, error) {
 	return all, nil
 }
 
-// Data returns the data directory.
 func (vs Volumes) Data() string { return vs[0].Dir }
 
 // DirOf returns the directory of the volume with the given link, or "" if there is none.
@@ -107,8 +106,8 @@ func (vs Volumes) Spare(suffix string) Volumes {
 	return all
 }
 
-// SpareOrigin returns the tablespace directory for which Spare returns dir with the given suffix,
-// or dir if it is no such directory.
+// SpareOrigin reverses Spare for a tablespace: it returns the directory whose spare directory is
+// dir. Any other dir is returned unchanged.
 func SpareOrigin(dir, suffix string) string { return strings.TrimSuffix(dir, "/"+inScratch+suffix) }
 
 // MoveTo renames a database into other volumes, leaving the host's own files. PG_VERSION moves
@@ -269,8 +268,8 @@ func (vs Volumes) Size() (all model.Bytes) {
 }
 
 // TablespaceDir returns the local directory for a tablespace, normally its location on the primary.
-// If that contains files that the old data do not link to, they may be another server's, so it
-// returns a subdirectory named after this node.
+// If that location has files of this major version and is not one of the old volumes, another
+// server may be using it, so the result is a subdirectory named after this node.
 func (d *Dir) TablespaceDir(location, major string, old Volumes) string {
 	dir := instanceDir.ReplaceAllString(location, "")
 	if real, err := filepath.EvalSymlinks(dir); err == nil {

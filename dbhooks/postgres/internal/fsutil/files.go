@@ -81,7 +81,6 @@ func Exists(path string) bool {
 	return err == nil
 }
 
-// IsLink reports whether path is a symbolic link.
 func IsLink(path string) bool {
 	_, err := os.Readlink(path)
 	return err == nil
@@ -95,7 +94,6 @@ func IsMount(dir string) bool {
 	return errors.Is(syscall.Rename(dir+none, filepath.Dir(dir)+none), syscall.EXDEV)
 }
 
-// MayWrite reports whether this process may write to path.
 func MayWrite(path string) bool {
 	const writeOK = 2
 	return syscall.Access(path, writeOK) == nil

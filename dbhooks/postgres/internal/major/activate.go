@@ -101,8 +101,8 @@ func inheritGroupAccess(vs datadir.Volumes, data string) {
 	})
 }
 
-// carryAutoConfig gives the new data this node's settings from ALTER SYSTEM. They include wal_level
-// for a reserve, so that nodes which are cloned later have it too.
+// carryAutoConfig copies postgresql.auto.conf to the new data. If a reserve node needs wal_level
+// logical, it sets that there too, so that nodes which are cloned later inherit it.
 func (j *job) carryAutoConfig() error {
 	text, err := os.ReadFile(filepath.Join(j.path, conf.AutoName))
 	if err = fsutil.Ignore(err, fs.ErrNotExist); err != nil {
@@ -115,8 +115,8 @@ func (j *job) carryAutoConfig() error {
 	return conf.EditAuto(data, []string{"wal_level"}, conf.Set("wal_level", "logical"))
 }
 
-// oldVersionsFiles are the entries of a data directory that describe its data, and that the new one
-// may lack.
+// oldVersionsFiles describe the old data, so they must not move to the new data directory even if
+// it has no such file.
 var oldVersionsFiles = []string{
 	wal.NamesFile, "postmaster.opts", "postmaster.pid", control.StandbySignal, control.RecoverySignal, "promote",
 	control.BackupLabelName, control.BackupLabelName + ".old", "tablespace_map", "tablespace_map.old", "backup_manifest",
@@ -152,8 +152,8 @@ func (j *job) recordSystem() error {
 	return j.data.ReplaceState(&st, next)
 }
 
-// precedeClients creates the logical slots, and the statistics without which the first queries
-// could be very slow.
+// precedeClients runs before clients are admitted. It creates the logical slots, and gathers the
+// statistics without which the first queries could be very slow.
 func (j *job) precedeClients(ctx context.Context, s *private.Server) error {
 	if err := analyzeCoarsely(ctx, s, j.record.To.Major); err != nil {
 		return err
@@ -183,7 +183,7 @@ func (j *job) clean(ctx context.Context) error {
 	return j.removeSpares(ctx)
 }
 
-// reset preserves data that are not of the cluster's version. Repair then clones the primary.
+// reset moves aside data of another major version than the cluster's, so that a clone follows.
 func (j *job) reset(ctx context.Context) error {
 	goal := model.Goal{Target: j.Args.Target()}
 	if j.Args.Release != nil {

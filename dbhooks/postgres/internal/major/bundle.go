@@ -78,7 +78,7 @@ func inodeOf(info fs.FileInfo) (_ inode, shared bool) {
 	return inode{stat.Dev, stat.Ino}, info.Mode().IsRegular() && stat.Nlink > 1
 }
 
-// notSent matches the files that each node has for itself.
+// notSent matches the node-specific files, which a bundle leaves out.
 var notSent = regexp.MustCompile(`^(pg_replslot/.*|postmaster\.\w+|[^/]*\.conf|` + regexp.QuoteMeta(outputDir) + `|` + controlName + `)$`)
 
 func saveBundle(u datadir.Upgrade, origin string) error {

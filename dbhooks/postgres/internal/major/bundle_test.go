@@ -31,7 +31,7 @@ func writeFiles(t *testing.T, dir, content string, names ...string) {
 	}
 }
 
-func TestBundle(t *testing.T) {
+func TestBundleUnpacksOnlyOnAMatchingStandby(t *testing.T) {
 	tables := []string{"base/5/100", "base/5/200_init", "base/5/100_vm", "base/5/200"} // a standby may lack the last two
 	primary := newNode(t, "primary", tables...)
 	writeFiles(t, primary.New.Data(), "converted", "base/5/1259", controlName, "postgresql.auto.conf", "pg_replslot/capture/state")

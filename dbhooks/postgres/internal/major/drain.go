@@ -16,13 +16,13 @@ import (
 
 const (
 	// drainPatience is how long the consumers of logical slots may take to confirm the last
-	// changes, unless the step has more than twice that.
+	// changes. They get half of the step's remaining time if that is longer.
 	drainPatience = 20 * time.Second
 	// backlogPatience is how long the checkpoint and the logical consumers may take before the
 	// downtime begins.
 	backlogPatience = 30 * time.Minute
-	// carriesSlotsFrom is the first version whose slots pg_upgrade keeps, and refuses if they are
-	// behind.
+	// carriesSlotsFrom is the first version whose logical slots pg_upgrade migrates. It fails if
+	// one of them is behind.
 	carriesSlotsFrom = 17
 )
 
@@ -105,7 +105,7 @@ func checkpointAndAwaitSlots(ctx context.Context, c *session.Client) error {
 		return err
 	}
 	return awaitSlots(ctx, func(ctx context.Context) (behind []slot, err error) {
-		// An interrupted query would hide the slot's name.
+		// Let the query outlive ctx, so that a timeout error can name the slot that is behind.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), session.ConnectTimeout)
 		defer cancel()
 		err = c.Query(ctx, fmt.Sprintf("%s and confirmed_flush_lsn < '%s'", slotsQuery, end), &behind)

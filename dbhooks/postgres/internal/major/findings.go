@@ -13,8 +13,8 @@ import (
 // carriesStatisticsTo is the first version whose pg_upgrade keeps the statistics of columns.
 const carriesStatisticsTo = 18
 
-// judge returns what the primary's catalogs alone say about an upgrade to the given version.
-// members are the addresses of the cluster's own servers.
+// judge returns the blockers and risks that the primary's catalogs show for an upgrade to the given
+// version. members are the addresses of the cluster's own servers.
 func (s survey) judge(to int, members []string) (f model.MajorFindings) {
 	var closed, invalid, idle, logical, outside, damaged []string
 	for _, d := range s.Databases {
@@ -99,7 +99,6 @@ func (s survey) space(transactionStatus model.Bytes) model.Bytes {
 	return total
 }
 
-// size returns the size of all databases.
 func (s survey) size() (total model.Bytes) {
 	for _, d := range s.Databases {
 		total += d.Content.Size
@@ -109,7 +108,7 @@ func (s survey) size() (total model.Bytes) {
 
 var idleArchiver = regexp.MustCompile(`^\s*((/usr)?/bin/true|true|:|cd \.|exit 0|)\s*$`)
 
-// ownArchiveRisks returns what becomes of WAL archiving that Ferryman does not manage.
+// ownArchiveRisks returns the upgrade's risks for WAL archiving that Ferryman does not manage.
 func (s survey) ownArchiveRisks() []string {
 	if idleArchiver.MatchString(s.Archiver) {
 		return nil

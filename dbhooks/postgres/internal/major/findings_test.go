@@ -38,7 +38,7 @@ func TestJudgeFindsUpgradeBlockersAndRisks(t *testing.T) {
 	}
 }
 
-func TestOwnArchiveRisks(t *testing.T) {
+func TestUnmanagedArchivingIsReportedAsAnUpgradeRisk(t *testing.T) {
 	for command, want := range map[string]int{"": 0, "/bin/true": 0, "cd .": 0, "wal-g wal-push %p": 1, "basic_archive": 1} {
 		if got := (survey{Archiver: command}).ownArchiveRisks(); len(got) != want {
 			t.Errorf("%q has the risks %q", command, got)

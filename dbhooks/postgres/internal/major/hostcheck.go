@@ -115,8 +115,8 @@ func (t *trial) checkServer(ctx context.Context) error {
 	return err
 }
 
-// checkRealConfiguration has the new version do all that precedes a start with the real settings:
-// load their libraries and certificates, and size its shared memory.
+// checkRealConfiguration runs the first part of the new version's startup with the real settings:
+// it loads libraries and certificates, and sizes shared memory.
 func (t *trial) checkRealConfiguration(ctx context.Context) error {
 	config, err := t.settings.NewTrialOf(t.plan.To.Program, t.Args.Parameters)
 	if config == nil {

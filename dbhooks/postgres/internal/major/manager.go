@@ -36,12 +36,11 @@ type Manager struct {
 	standby   *standby.Manager
 	reserve   *reserve.Manager
 
-	// turn is held by the operation that may change files. A cancelled one can outlast its step.
+	// turn is a lock on the files, needed because a cancelled operation can outlast its step.
 	turn      chan struct{}
 	rehearsed rehearsal // guarded by turn
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
@@ -110,7 +109,7 @@ func (m *Manager) Do(ctx context.Context, op model.Op, in dbhooks.MajorJob) (_ m
 	return j.result, err
 }
 
-// Serve sends the converted files to a replica, or the export to the reserve.
+// Serve sends the converted files to a replica, or the primary's final state to the reserve node.
 func (m *Manager) Serve(op model.Op, args model.MajorArgs, to io.Writer) error {
 	u, err := m.data.LoadUpgrade()
 	if err != nil {

@@ -179,7 +179,7 @@ func (t *trial) checkVolumes(context.Context) (err error) {
 	return nil
 }
 
-// prepare repeats the checks, because the rehearsal may be days old, and shortens the downtime.
+// prepare repeats the possibly outdated checks, and does all work that needs no downtime.
 func (j *job) prepare(ctx context.Context) error {
 	t, err := j.check(ctx)
 	if err != nil || len(t.found.Blockers) > 0 {
@@ -212,7 +212,7 @@ func (j *job) prepare(ctx context.Context) error {
 	return errors.Join(syncVolumes(t.plan.New), checkpointAndAwaitSlots(ctx, c))
 }
 
-// prepareStandby lets the replica catch up, without any delay, and writes its buffers.
+// prepareStandby lets the replica catch up, ignoring its apply delay, and runs a restartpoint.
 func (j *job) prepareStandby(ctx context.Context) error {
 	st, err := j.data.LoadState()
 	if err != nil {

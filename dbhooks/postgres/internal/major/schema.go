@@ -51,8 +51,8 @@ func (t *trial) upgradeSchema(ctx context.Context) error {
 	return nil
 }
 
-// dumpSchema writes the schema of all databases to path, and returns its digest. It leaves out what
-// would reach beyond the copy.
+// dumpSchema writes the schema of all databases to path, and returns its digest. It omits
+// tablespaces and subscriptions, through which a test copy could affect the real system.
 func (t *trial) dumpSchema(ctx context.Context, path string) (digest string, err error) {
 	host, port, err := session.SplitAddress(t.dialer.LocalAddress(), t.cfg.Bind())
 	if err != nil {

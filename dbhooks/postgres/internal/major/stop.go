@@ -73,8 +73,8 @@ func awaitExit(ctx context.Context, p *postmaster.Process) error {
 	})
 }
 
-// halt stops a replica at the primary's shutdown checkpoint. Nothing else shows that its tables
-// equal the primary's: one that stopped a little earlier would start, stream, and lack updates.
+// halt stops a replica exactly at the primary's shutdown checkpoint, the only proof that its tables
+// equal the primary's. A replica that stopped earlier would later run with updates missing.
 func (j *job) halt(ctx context.Context) error {
 	if err := j.require(datadir.UpgradePrepared, datadir.UpgradeHalted); err != nil {
 		return err

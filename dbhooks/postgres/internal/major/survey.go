@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-// survey is what the running server says about the things that an upgrade depends on.
+// survey holds the facts about the running server that an upgrade depends on.
 type survey struct {
 	Major     int    `json:"major"`
 	Standby   bool   `json:"standby"`
@@ -179,7 +179,7 @@ func logicalSlots(ctx context.Context, c *session.Client) (all []slot, err error
 	return slices.DeleteFunc(all, func(s slot) bool { return s.Type != "logical" }), err
 }
 
-// initdbArguments returns the options that give a new cluster what pg_upgrade requires to be equal.
+// initdbArguments returns the options that make a new cluster match the old, as pg_upgrade needs.
 func (s survey) initdbArguments(major int) []string {
 	t := s.Template
 	args := []string{"--no-sync", "--auth=trust", "--username=" + s.Role, "--encoding=" + t.Encoding,

@@ -40,8 +40,8 @@ func (l *CrashLoop) Reset() {
 	l.attempts = 0
 }
 
-// Describe corrects the status of a server that accepts no sessions if its recovery cannot finish.
-// Without Work, the planner does not wait for it.
+// Describe corrects the status of a server whose crash recovery cannot finish. It clears out.Work,
+// so that the planner does not wait for the recovery.
 func (l *CrashLoop) Describe(p *postmaster.Process, out *model.Instance) {
 	if p == nil {
 		return

@@ -38,7 +38,6 @@ type Monitor struct {
 	scanned scanned
 }
 
-// New returns the Monitor of one node.
 func New(data *datadir.Dir, programs *binaries.Set, dialer *session.Dialer) *Monitor {
 	return &Monitor{data: data, programs: programs, dialer: dialer}
 }

@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestArchiveFailureOfAnEarlierTermIsNotShown(t *testing.T) {
+func TestArchiveFailureBeforeServerStartIsNotShown(t *testing.T) {
 	t.Parallel()
 	started := time.Now().Add(-time.Hour)
 	for after, want := range map[time.Duration]string{-time.Minute: "", time.Minute: "segment"} {

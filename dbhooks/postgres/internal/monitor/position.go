@@ -139,8 +139,8 @@ type scanned struct {
 	at       wal.LSN
 }
 
-// refine records the position of a primary, and corrects that of a standby unless it is busy
-// replaying a stream. A connection to a dead host counts as a stream until it times out.
+// refine records a primary's position, or aligns a standby's to a record unless the standby is busy
+// replaying streamed WAL. An idle stream is aligned too, because its source may be dead.
 func (m *Monitor) refine(data string, in *session.Info) {
 	if !in.Replica {
 		m.mu.Lock()

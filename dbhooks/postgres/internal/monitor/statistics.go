@@ -37,8 +37,8 @@ type archiverStats struct {
 	cause   string
 }
 
-// isFailing reports whether the archiver's last attempt since the server started has failed. The
-// statistics survive the restart that ends a primary's term.
+// isFailing reports whether the archiver's last attempt since the server started has failed. Older
+// failures are ignored, because the statistics survive a primary's restart as a standby.
 func (a *archiverStats) isFailing(started time.Time) bool {
 	return a != nil && a.Failed.After(a.Last.Time) && a.Failed.After(started)
 }

@@ -35,8 +35,8 @@ func (m *Monitor) StalledFor(pid int, in *model.Instance) time.Duration {
 	return time.Since(r.since)
 }
 
-// DescribeWaitingStandby is for a standby that waits for its archive, or that cannot accept
-// sessions until a transaction with many subtransactions has finished.
+// DescribeWaitingStandby fills out from the disk for a standby that is waiting for its archive, or
+// that accepts no sessions until a transaction with many subtransactions has finished.
 func (m *Monitor) DescribeWaitingStandby(st datadir.State, p *postmaster.Process, out *model.Instance) {
 	c, err := control.Read(p.Data)
 	if err != nil || c.State != control.InArchiveRecovery {

@@ -44,8 +44,8 @@ var (
 	segmentText = regexp.MustCompile(`^[0-9A-F]{24}$`)
 )
 
-// readAnnotation gives the backup of a StandbyCopy the positions and times of its data. It needs
-// the archive only from its end on. Its duration stays that of the copying.
+// readAnnotation sets the LSNs and times of a StandbyCopy's backup from its annotation. The backup
+// has its own WAL, so its start LSN is set to its end. Its duration is that of the copying.
 func (b *Backup) readAnnotation() error {
 	text, annotated := b.Annotations[standbyAnnotation]
 	if !annotated {

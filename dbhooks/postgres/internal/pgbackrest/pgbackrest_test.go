@@ -54,7 +54,7 @@ func TestSummaryOmitsRequestDetails(t *testing.T) {
 	}
 }
 
-func TestUnreadableRepositoryIsNotEmpty(t *testing.T) {
+func TestUnreadableRepositoryIsNotMistakenForEmpty(t *testing.T) {
 	const output = `[{"db": [], "backup": [], "status": {"code": 99, "message": "other"},
 		"repo": [{"status": {"code": 99, "message": "[HostConnectError] unable to connect"}}]}]`
 	if _, err := parseInfo([]byte(output), model.Repository{}); err == nil || errors.Is(err, model.ErrInvalid) {
@@ -62,7 +62,7 @@ func TestUnreadableRepositoryIsNotEmpty(t *testing.T) {
 	}
 }
 
-func TestServeAcceptsOnlyIdentifiers(t *testing.T) {
+func TestServeRejectsMalformedHeaders(t *testing.T) {
 	for _, header := range []string{"", "0 1-a --repo1-path=/etc\n", "x 1-a\n", strings.Repeat("1", 100)} {
 		if err := new(Tool).Serve(t.Context(), bytes.NewBufferString(header)); err == nil ||
 			!strings.Contains(err.Error(), "valid header") {

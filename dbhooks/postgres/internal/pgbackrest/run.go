@@ -43,8 +43,8 @@ func asDamage(err error) error {
 	return err
 }
 
-// command returns the process for a pgBackRest command, which is the last argument that is not a
-// path. The process and its children are killed when ctx is done.
+// command prepares a pgBackRest process with the generated configuration and the stanza. The
+// process and its children are killed when ctx is done.
 func (t *Tool) command(ctx context.Context, args ...string) *child.Cmd {
 	args = append([]string{"--config=" + filepath.Join(t.Dir, ConfigName), "--stanza=" + t.Repository.Name}, args...)
 	cmd := child.Tool(ctx, 5*time.Second, program(), args...)

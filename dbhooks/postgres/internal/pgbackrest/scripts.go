@@ -83,7 +83,8 @@ func (t *Tool) scriptSettings(backlog Backlog) (text []byte) {
 	if t.Reserve != nil {
 		least, most = t.Reserve(0), t.Reserve(math.MaxInt64)
 	}
-	// The configuration counts too, because it stays behind if the secrets are unreadable.
+	// Include the configuration's time: the file keeps its old contents if the secrets are
+	// unreadable.
 	configured := modTime(filepath.Join(t.Dir, ConfigName))
 	identity := sha256.Sum256(fmt.Appendln(nil, r.Repository.String(), r.Cluster, configured.UnixNano()))
 	sharedLock := ""

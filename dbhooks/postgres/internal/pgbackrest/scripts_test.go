@@ -219,7 +219,7 @@ func TestPushScriptForgetsMarksOfAnotherServerOrRepository(t *testing.T) {
 	}
 }
 
-// A file in place of the spool stands for a full disk.
+// A regular file in place of the spool directory simulates a full disk.
 func TestPushScriptWorksWithoutSpool(t *testing.T) {
 	s := newFakeServer(t, 2, 9*gibibyte)
 	s.configure(s.first, works, DiskBacklog)
@@ -241,7 +241,7 @@ func TestPushWorkerStopsWhenTheRepositoryIsLost(t *testing.T) {
 	}
 }
 
-func TestPushScriptSkipsOnlyOnReplicas(t *testing.T) {
+func TestPushScriptSkipsArchivingOnlyOnReplicas(t *testing.T) {
 	const shutDown, inArchiveRecovery = 1, 5
 	for name, tt := range map[string]struct {
 		follower, signal bool

@@ -16,8 +16,8 @@ import (
 // the configuration and the postmaster.
 const pushSpool, fetchSpool = "push", "fetch"
 
-// Marks records which files in the server's queue a repository is done with. PostgreSQL itself
-// knows only of the files that all repositories have.
+// Marks records which files in the server's archive queue one repository no longer needs.
+// PostgreSQL marks a file as archived only when all repositories have it.
 type Marks struct{ dir string }
 
 var spoolSettings = regexp.MustCompile(`^identity='(\w+)'\nstanza='([^']+)'\n`)

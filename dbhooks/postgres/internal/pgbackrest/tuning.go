@@ -71,7 +71,7 @@ func (t Tuning) prefetchLimit() (limit model.Bytes) {
 	return limit
 }
 
-// CheckRules returns why no version of pgBackRest would get these options.
+// CheckRules fails if an option is unsupported or invalid, whatever pgBackRest's version.
 func (t Tuning) CheckRules() error {
 	for _, key := range slices.Sorted(maps.Keys(t)) {
 		if err := checkOption(key, t[key]); err != nil {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTuningRules(t *testing.T) {
+func TestInvalidTuningOptionsAreRejected(t *testing.T) {
 	for _, tt := range []struct{ key, value, want string }{
 		{"process-max", "4", ""},
 		{"archive-push.compress-level", "-1", ""},

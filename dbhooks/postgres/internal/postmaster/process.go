@@ -162,7 +162,6 @@ func (p *Process) HasLeftRecovery() bool {
 	return (err != nil || c.State != control.InArchiveRecovery) && p.IsPrimary()
 }
 
-// children returns the process IDs of the postmaster's children.
 func (p *Process) children() []int { return ChildrenOf(p.Pid) }
 
 // ChildrenOf returns the children of a process, or none if it has exited.

@@ -19,7 +19,8 @@ func TestOnlySendersThatHoldUpAShutdownAreStragglers(t *testing.T) {
 		{map[int]wal.LSN{current: 90, moving: 10, stuck: 20, logical: 0}, false, map[int]int64{moving: 0, stuck: 0, logical: 0}},
 		{map[int]wal.LSN{current: 90, moving: 50, stuck: 20, logical: 0}, false, map[int]int64{moving: 1, stuck: 0, logical: 0}},
 		{map[int]wal.LSN{current: 90, moving: 90}, false, nil},
-		// The senders get their full time to send the checkpoint, however long it took.
+		// The senders' timeout restarts after the shutdown checkpoint, however long the checkpoint
+		// took.
 		{map[int]wal.LSN{current: 90, moving: 90}, true, map[int]int64{current: 3, moving: 3}},
 	} {
 		senders := map[int]senderProgress{}
@@ -33,7 +34,7 @@ func TestOnlySendersThatHoldUpAShutdownAreStragglers(t *testing.T) {
 	}
 }
 
-func TestSendQueuesShowStragglersWithoutTitles(t *testing.T) {
+func TestStuckWALSenderIsFoundByItsSendQueue(t *testing.T) {
 	const idle, moving, stuck = 1, 2, 3
 	first, second := time.Unix(1, 0), time.Unix(2, 0)
 	all := Stragglers{}.next(map[int]senderProgress{idle: {}, moving: {queued: 5}, stuck: {queued: 9}}, false, first)

@@ -43,7 +43,8 @@ func FastShutdown(ctx context.Context, data string) error {
 		if !p.Alive() {
 			return true, "", nil
 		}
-		// Most processes exit before then, and inspecting them would slow the shutdown.
+		// Look for stuck processes only after a delay, because inspecting them slows a normal
+		// shutdown.
 		if time.Since(began) > lateReplicas {
 			stuck.Dismiss(p)
 			p.hurryBackends(time.Since(began))

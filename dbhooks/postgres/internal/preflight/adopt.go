@@ -87,7 +87,7 @@ func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.In
 		wrong("the server cannot have standbys with wal_level = %s and "+
 			"max_wal_senders = %d; set wal_level = replica and max_wal_senders = 10, then restart it", f.Level, f.Senders)
 	}
-	// Otherwise the agent has already connected the way the standbys will.
+	// Test the standbys' address, unless the agent's own connection already uses it.
 	if k.cfg.Extra[option.Connect] != "" {
 		if as, err := k.dialer.Dial(ctx, k.cfg.Address); session.IsNotListening(err) {
 			wrong("the server is not listening on %s, where standbys will "+

@@ -159,7 +159,7 @@ func (c capacity) connectionBlockers(standbys []string) (blockers []string) {
 	return blockers
 }
 
-// commitBlockers ignores settings that the primary shares: a switchover would not change them.
+// commitBlockers returns why commits would fail or hang, ignoring settings that the primary shares.
 func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []string) []string {
 	var blockers []string
 	if c.ReadOnly && !primary.ReadOnly {

@@ -23,7 +23,6 @@ type Checker struct {
 	backups  *backup.Manager
 }
 
-// New returns the Checker of one node.
 func New(
 	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer, monitor *monitor.Monitor,
 	settings *serverconf.Manager, access *access.Manager, slots *replication.SlotKeeper,

@@ -67,8 +67,9 @@ func (k *Checker) possibleSources(ctx context.Context, member string, primary *c
 	return sources
 }
 
-// clientBlockers returns a blocker if the rules would lock out clients that are connected to the
-// primary at address from. Clients on the primary's own host may be meant for that server alone.
+// clientBlockers returns a blocker if the rules would lock out clients of the primary, whose
+// address is from. It ignores clients on the primary's host, which may be meant for that server
+// alone.
 func clientBlockers(ctx context.Context, rules hba.Rules, primary capacity, from string) []string {
 	locked := slices.DeleteFunc(slices.Clone(primary.Clients), func(l hba.Login) bool {
 		return !rules.LocksOut(primary.rules, l)

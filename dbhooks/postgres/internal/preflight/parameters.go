@@ -123,8 +123,8 @@ func (k *Checker) CheckParameters(ctx context.Context, args model.Args) ([]strin
 	return nil, nil
 }
 
-// checkHost returns what the host lacks for a start with the parameters, or "". It is only for a
-// preflight: once the server has been stopped, a wrong guess must not keep it from trying.
+// checkHost returns what the host lacks for a start with the parameters, or "". Only a preflight
+// uses it: after the server has stopped, a false alarm must not prevent the attempt to start.
 func (k *Checker) checkHost(ctx context.Context, args model.Args) string {
 	t, _ := k.settings.NewTrial(args.Home, args.Parameters) // CheckParameters reports an error
 	if t == nil {
@@ -134,8 +134,8 @@ func (k *Checker) checkHost(ctx context.Context, args model.Args) string {
 	return t.DescribeHostProblem(ctx, args.Parameters)
 }
 
-// CheckAgainstData returns the settings with which the server could not load the state that it has
-// now. A trial cannot find them, because it has no data. The session may be nil.
+// CheckAgainstData returns the settings that are too low for the server's control.StartupState. A
+// dry run cannot find them, because it has no data. The session may be nil.
 func (k *Checker) CheckAgainstData(
 	ctx context.Context, c *session.Client, args model.Args,
 ) (wrong []string, err error) {

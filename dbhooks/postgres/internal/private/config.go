@@ -64,7 +64,6 @@ func (c *Config) write(settings []conf.Setting) error {
 		os.WriteFile(filepath.Join(c.Dir, "pg_ident.conf"), nil, 0o600))
 }
 
-// Close removes the directory.
 func (c *Config) Close() { _ = os.RemoveAll(c.Dir) }
 
 // ShareSocket puts the socket in other's directory, for pg_upgrade, which runs one server at a

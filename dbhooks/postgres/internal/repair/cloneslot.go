@@ -40,8 +40,8 @@ func (c *Clone) dropCloneSlot(ctx context.Context) {
 	}
 }
 
-// FinishClone runs on a streaming standby that has received WAL up to at. It drops the clone slot,
-// one of the primary's slots in there, once the standby has caught up.
+// FinishClone drops this standby's clone slot on the primary once it has caught up, and advances
+// the slot until then. there lists the primary's slots, and at is the standby's received LSN.
 func (m *Manager) FinishClone(ctx context.Context, primary *session.Client, there []replslot.Slot, at wal.LSN) error {
 	if replslot.Find(there, m.cloneSlot()).IsClone() {
 		var end wal.LSN

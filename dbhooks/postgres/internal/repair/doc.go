@@ -1,2 +1,3 @@
-// Package repair gives a node usable data, with pg_rewind or a new copy, and preserves what it had.
+// Package repair replaces a node's unusable data by pg_rewind or a clone, and preserves the old
+// data.
 package repair

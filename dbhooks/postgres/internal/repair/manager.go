@@ -23,7 +23,6 @@ type Manager struct {
 	server    *server.Controller
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,

@@ -74,7 +74,7 @@ func (m *Manager) Follow(ctx context.Context, args model.Args) (model.Result, er
 	return model.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
 }
 
-// standbyFor returns the server that is to follow, after releasing a gate as a standby.
+// standbyFor returns the local postmaster, first starting it as a standby if its start is on hold.
 func (m *Manager) standbyFor(ctx context.Context, args model.Args) (*postmaster.Process, error) {
 	st, err := m.data.LoadState()
 	if err == nil {
@@ -121,7 +121,8 @@ func (m *Manager) recordSource(
 	if err == nil {
 		err = m.checkDivergence(in.Position(), s)
 	}
-	// An adopted standby is streaming under another application_name, which is about to change.
+	// An adopted standby's application_name is about to change. The new one must count as
+	// synchronous.
 	if err == nil && !next.Sync.Managed && !m.settings.ReadsGenerated(p) && in.IsStreaming() {
 		err = s.CheckStandbyName(m.cfg.Address)
 	}
@@ -212,7 +213,8 @@ func (m *Manager) catchUp(
 		case c != nil && m.keepsDelay(in): // it connects once it has replayed the WAL that it has
 			return true, "", m.settings.EnsureSourceLoaded(ctx, p, c, s.Addr)
 		case streams && in.WaitsAtFork(s.Lineage) && looked.Sub(moved) > monitor.StuckAfter/2:
-			// The timeline found in pg_wal can be ahead of the one that is being replayed.
+			// Use the replayed LSN: the timeline found in pg_wal can be ahead of the one being
+			// replayed.
 			return false, "", errors.Join(errIncompleteRecord, m.discardIncompleteRecord(ctx, p.Data, in.Replayed))
 		case looked.Sub(moved) > monitor.StuckAfter:
 			return false, "", fmt.Errorf("%w: %s", errNoStream, why)

@@ -28,7 +28,6 @@ type Manager struct {
 	stream stream
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, monitor *monitor.Monitor, settings *serverconf.Manager,

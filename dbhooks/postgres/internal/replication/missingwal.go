@@ -47,7 +47,7 @@ func (m *Manager) abandonIfWALMissing(ctx context.Context, from string) error {
 // lostSegment returns the WAL segment that the server has long been waiting for if the source has
 // recycled it, or "".
 func (m *Manager) lostSegment(ctx context.Context, data, from string) string {
-	// Their modification times are those of the last WAL fetch and of the server's start.
+	// Wait until the last WAL fetch and the server's start, shown by these files' times, are old.
 	for _, name := range []string{wal.DirName, "postmaster.opts"} {
 		if at, err := fsutil.ModTime(filepath.Join(data, name)); err != nil || time.Since(at) < monitor.StuckAfter {
 			return ""

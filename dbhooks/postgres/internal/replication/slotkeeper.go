@@ -49,7 +49,6 @@ type SlotKeeper struct {
 	pending pendingUpkeep
 }
 
-// NewSlotKeeper returns the SlotKeeper of one node.
 func NewSlotKeeper(
 	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer, monitor *monitor.Monitor,
 	settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
@@ -106,16 +105,17 @@ func (k *SlotKeeper) ResetUpkeep() {
 // MakeDue makes the next round check the slots.
 func (k *SlotKeeper) MakeDue() { k.upkeep.checked = time.Time{} }
 
-// Differences returns what would differ after a switchover. It is for Tend's goroutine.
+// Differences returns what would differ after a switchover. Only Tend's goroutine may call it.
 func (k *SlotKeeper) Differences() []string { return k.upkeep.differences }
 
-// Warnings returns the warnings about stranded slots. It is for Tend's goroutine.
+// Warnings returns the warnings about stranded slots. Only Tend's goroutine may call it.
 func (k *SlotKeeper) Warnings() []string { return k.upkeep.warnings }
 
-// FeedsReserve reports whether this primary has slots for a reserve. It is for Tend's goroutine.
+// FeedsReserve reports whether this primary has slots for a reserve node. Only Tend may call it.
 func (k *SlotKeeper) FeedsReserve() bool { return k.upkeep.feedsReserve }
 
-// mirrorSlots creates and advances the wanted slots of a standby. Dropping the others is a task.
+// mirrorSlots creates and advances the wanted slots of a standby. It leaves unwanted ones to a
+// task.
 func mirrorSlots(ctx context.Context, c *session.Client, here []replslot.Slot, wanted map[string]wal.LSN) (err error) {
 	missing := maps.Clone(wanted)
 	for _, s := range here {

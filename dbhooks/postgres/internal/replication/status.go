@@ -11,11 +11,11 @@ import (
 	"ferryman/model"
 )
 
-// delayMemory bridges the moments in which a delayed standby is replaying instead of waiting.
+// delayMemory is how long a standby still counts as delayed after it was last seen waiting.
 const delayMemory = 10 * time.Second
 
-// refollowAfter is how long a standby may be disconnected until it reports no source. The resulting
-// follow detects a missing slot or missing WAL, for which PostgreSQL would retry forever.
+// refollowAfter is how long a standby may be disconnected before it reports no source. The planner
+// then runs follow, which detects a missing slot or missing WAL. PostgreSQL would retry forever.
 const refollowAfter = 5 * time.Second
 
 // stream records a standby's replay LSN, and when it last streamed or made progress.

@@ -19,7 +19,7 @@ import (
 	"ferryman/model"
 )
 
-// task is destructive upkeep. Tend finds it, Status reports it, and an upkeep step runs it.
+// task is destructive maintenance: Tend finds it, Status reports it, and only a step runs it.
 type task struct {
 	model.Upkeep
 	slot replslot.Slot // the one to drop, unless the task stops the server

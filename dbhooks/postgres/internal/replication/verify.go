@@ -66,7 +66,8 @@ func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, er
 		}
 		// Once its stream has ended, a standby asks the archive even for WAL that it has received.
 		fetching := in.Startup == "RestoreCommand" && time.Since(moved) > serverconf.ArchivePatience
-		// A promotion removes whatever blocks replay, so received WAL counts in those cases.
+		// If replay is blocked or fetching, received WAL is enough, because a promotion unblocks
+		// it.
 		if in.Replica && !in.IsReplayBlocked() && !fetching {
 			own.LSN = in.Replayed
 		}
@@ -93,8 +94,8 @@ func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, er
 	return result, m.settings.CheckRunning(ctx, c, parameters)
 }
 
-// shortcutTime bounds hasReplayed, whose failure only adds to the write downtime. It exceeds the
-// session's lock_timeout, so that a lock does not cost the session.
+// shortcutTime bounds hasReplayed, because a slow failure prolongs the write downtime. It exceeds
+// lock_timeout, so that a lock wait ends on the server and the session stays usable.
 const shortcutTime = 200 * time.Millisecond
 
 // hasReplayed returns the position of a standby if it is known to have replayed want. It uses the

@@ -15,8 +15,9 @@ const slotSyncSince = 17
 // FailsOver reports whether s is a valid logical slot that standbys can synchronize.
 func (s Slot) FailsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
 
-// SyncSettings returns the settings that a standby needs to synchronize its primary's failover
-// slots, or nil if there are no such slots. Only synchronization can drop the standby's copies.
+// SyncSettings returns the settings with which a standby synchronizes its primary's failover slots.
+// It returns nil only when the standby's copies are gone too, because only synchronization drops
+// them.
 func SyncSettings(here, primary []Slot) []conf.Setting {
 	if !slices.ContainsFunc(primary, Slot.FailsOver) && !slices.ContainsFunc(here, func(s Slot) bool { return s.Synced }) {
 		return nil
@@ -24,9 +25,9 @@ func SyncSettings(here, primary []Slot) []conf.Setting {
 	return []conf.Setting{conf.Set("sync_replication_slots", "on"), conf.Set("hot_standby_feedback", "on")}
 }
 
-// StandbysFirst returns the setting that keeps logical consumers behind the standbys: one that is
-// ahead of the next primary would miss changes. Inactive standbys count only if all are inactive
-// and commits wait for them too.
+// StandbysFirst returns the setting that keeps logical consumers behind the standbys: a consumer
+// that is ahead of the next primary would miss changes. It lists the connected standbys, or all
+// standbys if none is connected and replication is synchronous.
 func StandbysFirst(all []Slot, synchronous bool) []conf.Setting {
 	var there, away []string
 	for _, s := range all {

@@ -6,7 +6,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-func TestReserveSlotsAreNotTheUsers(t *testing.T) {
+func TestReserveSlotsAreNotTreatedAsUserSlots(t *testing.T) {
 	all := []Slot{{Name: ReserveName("shop"), Type: "logical"}}
 	if !all[0].IsReserve() || OwnName.MatchString(all[0].Name) || ReserveName("Shop") == all[0].Name {
 		t.Fatalf("%s is not a distinct name", all[0].Name)
@@ -16,7 +16,7 @@ func TestReserveSlotsAreNotTheUsers(t *testing.T) {
 	}
 }
 
-func TestReserveDropReason(t *testing.T) {
+func TestWhenAReserveSlotIsDropped(t *testing.T) {
 	const far = wal.LSN(2 * MaxRetainedWAL)
 	for _, c := range []struct {
 		name      string
@@ -38,7 +38,7 @@ func TestReserveDropReason(t *testing.T) {
 	}
 }
 
-func TestSynchronizationOutlastsTheLastFailoverSlot(t *testing.T) {
+func TestSlotSyncStaysOnWhileAStandbyHasSyncedSlots(t *testing.T) {
 	if SyncSettings([]Slot{{Synced: true}}, nil) == nil || SyncSettings([]Slot{{}}, nil) != nil {
 		t.Error("a standby must synchronize for exactly as long as it has a copy to drop")
 	}

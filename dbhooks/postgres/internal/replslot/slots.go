@@ -22,7 +22,6 @@ const Prefix = "ferryman_"
 // and port, or their first 40 characters, and a hash. Any other slot is the user's.
 const OwnPattern = `^` + Prefix + `([a-z0-9_]*_[0-9]+|[a-z0-9_]{40})_[0-9a-f]{6}(` + CloneSuffix + `)?$`
 
-// OwnName is the compiled OwnPattern.
 var OwnName = regexp.MustCompile(OwnPattern)
 
 // How much WAL is retained for a disconnected member, and for how long. A member that has left

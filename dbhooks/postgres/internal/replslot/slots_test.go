@@ -23,7 +23,7 @@ func TestOnlyGeneratedSlotNamesAreOurs(t *testing.T) {
 	}
 }
 
-func TestCloneRetention(t *testing.T) {
+func TestWALRetentionLimitDuringAClone(t *testing.T) {
 	t.Parallel()
 	const gib = 1 << 30
 	member := Slot{Name: Name("a:1"), Type: "physical", Restart: gib, Unbounded: true}
@@ -45,7 +45,7 @@ func TestCloneRetention(t *testing.T) {
 	}
 }
 
-func TestDropReason(t *testing.T) {
+func TestWhenAnInactiveSlotIsDropped(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
 	roomy, short := &model.Disk{Free: 50 * gb, Size: 100 * gb}, &model.Disk{Free: gb, Size: 100 * gb}

@@ -54,14 +54,14 @@ func (c *Condition) Track(what string, measure func() (done, total model.Bytes))
 	}
 }
 
-// SetDiverged records the result of Divergence. An empty reason clears it.
+// SetDiverged sets the reason that Divergence returns. An empty reason clears it.
 func (c *Condition) SetDiverged(why string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.diverged = strings.TrimPrefix(why, dbhooks.ErrDiverged.Error()+": ") // Instance.Diverged says so
 }
 
-// SetStartFailed records the result of HasStartFailed.
+// SetStartFailed sets the value that HasStartFailed returns.
 func (c *Condition) SetStartFailed(failed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

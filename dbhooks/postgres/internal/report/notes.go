@@ -10,7 +10,7 @@ import (
 // notesKey is the context key of the notes of the running operation.
 type notesKey struct{}
 
-// WithNotes returns a context in which note appends to notes.
+// WithNotes returns a context in which Note appends to notes.
 func WithNotes(ctx context.Context, notes *[]string) context.Context {
 	return context.WithValue(ctx, notesKey{}, notes)
 }

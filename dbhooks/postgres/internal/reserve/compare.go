@@ -129,7 +129,7 @@ func (m *Manager) compare(ctx context.Context, thorough bool) ([]string, error) 
 	return append(status.Losses, backlog+", because "+cmp.Or(status.Problem, "replication has stopped")), nil
 }
 
-// connectUsable enables the subscriptions that have a slot. Any other would only fill the logs.
+// connectUsable enables only the subscriptions that have a slot. The others would fill the logs.
 func (m *Manager) connectUsable(ctx context.Context, source opener, addr string) error {
 	var now evidence
 	err := source.query(ctx, anyDatabase, "select json_build_object('slots', "+slotsQuery+", 'wildcard', "+hasWildcard+")", &now)
@@ -221,8 +221,9 @@ func (r *record) behind(now *evidence) (names []string) {
 	return names
 }
 
-// verifyAll renews the verdicts that need it, and reports whether any had to be put off. Tables
-// that were put off are taken out of the evidence, unless the comparison is thorough.
+// verifyAll compares the rows of the tables whose verdict is outdated, and reports whether it had
+// to postpone any. Unless thorough is set, it removes postponed tables from now, so they are no
+// loss.
 func (m *Manager) verifyAll(ctx context.Context, source opener, now *evidence, behind []string, thorough bool) (putOff bool, err error) {
 	for name, found := range now.Databases {
 		isDue := func(t watched) bool {

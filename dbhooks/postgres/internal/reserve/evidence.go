@@ -24,7 +24,7 @@ type evidence struct {
 	Wildcard  bool                  `json:"wildcard"` // any standby may be a synchronous one
 }
 
-// contents is the evidence of one database.
+// contents is the part of an evidence snapshot that concerns one database.
 type contents struct {
 	Objects   definitions `json:"objects"`
 	Watched   []watched   `json:"watched"`
@@ -32,7 +32,7 @@ type contents struct {
 	Sequences []sequence  `json:"sequences,omitempty"`
 }
 
-// lsn is a wal.LSN that can be encoded too.
+// lsn is a wal.LSN that can also be encoded as text.
 type lsn struct{ wal.LSN }
 
 func (l lsn) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
@@ -63,14 +63,14 @@ func (e *evidence) slotOf(database string) *slot {
 	return nil
 }
 
-// watched is a table of which some changes are not published. The catalogs of large objects count.
+// watched is a table, or a catalog of large objects, of which some changes are not published.
 type watched struct {
 	OID     uint32 `json:"oid"`
 	Name    string `json:"name"`
 	Inserts bool   `json:"inserts"` // inserts and truncations are published
 	Size    int64  `json:"size"`
-	// Mark stays the same for as long as the table provably has no unpublished change. It consists
-	// of the statistics' counters and of whatever shows that they have counted without a break.
+	// Mark stays the same while the table provably has no unpublished change. It consists of the
+	// table's statistics counters, and of values that change if the counters are reset or disabled.
 	Mark string `json:"mark"`
 }
 
@@ -86,7 +86,8 @@ const hasWildcard = `current_setting('synchronous_standby_names') ~ '\*'`
 // takes no lock.
 const fileSize = `coalesce((pg_stat_file(pg_relation_filepath(c.oid), true)).size, 0)`
 
-// A crash resets the archiver's statistics, and each node has its own.
+// watchedQuery lists the watched tables. The archiver's stats_reset reveals a crash or another
+// node.
 const watchedQuery = `(select json_agg(json_build_object('oid', c.oid::int8, 'name', ` + qualifiedName + `,
 		'inserts', p.inserts is true,
 		'size', ` + fileSize + ` + coalesce((select ` + fileSize + ` from (select c.reltoastrelid) c (oid)), 0),

@@ -167,7 +167,7 @@ func (m *Manager) findPrimary(ctx context.Context, cluster dbhooks.ClusterInfo) 
 // default_transaction_read_only.
 const primaryAttributeSince = 14
 
-// conninfo names one server only. After a failover, the reserve must not go on before checkFork.
+// conninfo names only one server, so that the reserve cannot follow a failover before checkFork.
 func (m *Manager) conninfo(addr, database string, major int) string {
 	attributes := "read-write"
 	if major >= primaryAttributeSince {
@@ -186,7 +186,7 @@ type subscription struct {
 	Applied  lsn    `json:"applied"` // the end of the last transaction that it has applied
 }
 
-// subscriptions returns them by database.
+// subscriptions returns the reserve's subscriptions by database.
 func (m *Manager) subscriptions(ctx context.Context) (all map[string]subscription, err error) {
 	err = m.local().query(ctx, anyDatabase, `select coalesce(json_object_agg(datname, json_build_object(
 			'enabled', subenabled, 'conninfo', subconninfo,
@@ -259,9 +259,9 @@ func (m *Manager) checkFork(ctx context.Context, p primary) error {
 	return m.saveRecord()
 }
 
-// hasForked reports whether WAL that was applied from a source may be missing on p. A source that
-// has restarted on the next timeline has all that it sent, and the reserve may have reconnected to
-// it.
+// hasForked reports whether the primary p may lack WAL that the reserve has applied from source. If
+// p is that source and has only restarted on the next timeline, it has all the WAL that it sent,
+// even though applied may lie beyond the timeline switch.
 func hasForked(source, history string, applied wal.LSN, p primary) bool {
 	if n := len(p.lineage.Ancestors); source == p.addr && n > 0 &&
 		wal.SameHistory(history, p.lineage.Names.History(p.lineage.System, p.lineage.Ancestors[n-1].Timeline)) {

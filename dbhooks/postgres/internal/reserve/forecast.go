@@ -13,7 +13,7 @@ import (
 	"ferryman/model"
 )
 
-// outlook is what one database has that a reserve would not receive.
+// outlook lists the contents of one database whose changes a reserve would not receive.
 type outlook struct {
 	database
 	Keyless      []string `json:"keyless"`
@@ -34,7 +34,7 @@ const outlookQuery = `select json_build_object(
 	'nameTaken', to_regnamespace('` + ownName + `') is not null and to_regproc('` + ownName + `.withdraw_tables') is null)
 	from pg_class c where c.oid >= 16384`
 
-// forecast is what decides whether a reserve can follow the new version, and how completely.
+// forecast holds the facts that decide whether, and how completely, a reserve can replicate.
 type forecast struct {
 	databases []outlook
 	members   int

@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/report"
 )
 
-// verdict is what is known of a watched table for as long as it has the same mark.
+// verdict is the result of comparing a table's rows. It is valid until watched.Mark changes.
 type verdict struct {
 	Mark   string `json:"mark"`
 	Result result `json:"result,omitempty"`
@@ -26,7 +26,7 @@ const (
 // maxLosses keeps a report small enough for the cluster's state.
 const maxLosses = 12
 
-// bounded returns at most maxLosses clauses.
+// bounded shortens the list to at most maxLosses entries.
 func bounded(losses []string) []string {
 	if len(losses) <= maxLosses {
 		return losses
@@ -42,7 +42,7 @@ func inDatabase(what, database string, objects []string) (clauses []string) {
 	return clauses
 }
 
-// findLosses returns what the reserve lacks by the evidence now. baseline may be nil.
+// findLosses returns the changes that the reserve lacks, judging by now. baseline may be nil.
 func (r *record) findLosses(baseline, now *evidence) (losses []string) {
 	if r.Diverged != "" {
 		losses = append(losses, r.Diverged)

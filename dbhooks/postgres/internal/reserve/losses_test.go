@@ -15,7 +15,8 @@ import (
 
 const keylessOID = 16400
 
-// current returns a reserve that lacks nothing, and the evidence for that.
+// current returns the record of a reserve that lacks no changes, and a matching snapshot of the
+// primary.
 func current() (*record, *evidence) {
 	r := &record{
 		Databases: []database{{Name: "shop", Tables: 2}, {Name: "template1", Template: true}},
@@ -85,7 +86,7 @@ func TestIsSubsetCountsDuplicates(t *testing.T) {
 	}
 }
 
-func TestHasForked(t *testing.T) {
+func TestHasForkedDetectsAppliedWALThatThePrimaryLacks(t *testing.T) {
 	third := wal.Lineage{Position: wal.Position{System: "7", Timeline: 3, LSN: 900},
 		Ancestors: []wal.Branch{{Timeline: 1, End: 100}, {Timeline: 2, End: 200}}}
 	for _, c := range []struct {

@@ -32,11 +32,11 @@ const (
 // path of a socket may have only 107 bytes.
 const socketDir = conf.InterlockDir
 
-// record is what the reserve remembers.
+// record is the reserve's persistent state.
 type record struct {
 	Databases []database `json:"databases"`
-	// Triggers are the statements that enable the triggers again which would fire for replicated
-	// rows, by database.
+	// Triggers holds, by database, the statements that re-enable the triggers that disableTriggers
+	// has disabled.
 	Triggers map[string][]string `json:"triggers,omitempty"`
 	// Settings are those of the real server that matter to the reserve's speed.
 	Settings map[string]string `json:"settings,omitempty"`
@@ -75,7 +75,6 @@ type Manager struct {
 	interrupt context.CancelFunc // ends the running round of Tend
 }
 
-// New returns the Manager of one node.
 func New(cfg dbhooks.Config, data *datadir.Dir, programs *binaries.Set, dialer *session.Dialer) *Manager {
 	return &Manager{cfg: cfg, data: data, programs: programs, dialer: dialer, dir: filepath.Join(cfg.Dir, dirName)}
 }

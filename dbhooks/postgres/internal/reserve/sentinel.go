@@ -72,9 +72,9 @@ func (s *Sentinel) Close() {
 	}
 }
 
-// disconnectQuery ends the reserve's connections to databases that a command needs for itself, and
-// counts both. Reading pg_locks disturbs other sessions, so it is the
-// second test. The savepoint releases the query's own locks.
+// disconnectQuery terminates the reserve's connections to databases that a command is locking, and
+// counts the commands and the connections. It reads pg_locks, which disturbs other sessions, only
+// if an active query mentions "database". The savepoint releases the query's own locks.
 const disconnectQuery = `savepoint poll; select pg_stat_clear_snapshot();
 	select json_build_object('commands', count(*), 'senders', count(pg_terminate_backend(a.pid)))
 	from pg_locks l left join pg_stat_activity a on a.datid = l.objid and a.application_name = '` + session.ReserveName + `'

@@ -150,8 +150,8 @@ func (r *record) undrained(final *evidence, subscriptions map[string]subscriptio
 	return losses
 }
 
-// knownLosses returns the losses of the last comparison. If there was none, the new version may
-// never have served, but a replica never had the rows of unlogged tables.
+// knownLosses returns the losses of the last comparison. If there was none, it adds the unlogged
+// tables, whose rows the reserve never had, even if the new version accepted no writes.
 func (m *Manager) knownLosses(ctx context.Context) (losses []string, err error) {
 	if m.baseline != nil {
 		return m.record.Losses, nil

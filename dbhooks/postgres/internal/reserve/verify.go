@@ -7,8 +7,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// maxVerifiedSize is the largest table whose rows are compared. Beyond it, a changed mark is a
-// loss.
+// maxVerifiedSize is the size of the largest table whose rows are compared. A larger table counts
+// as a loss as soon as its watched.Mark changes.
 const maxVerifiedSize = 64 << 20
 
 // needsVerifying reports whether comparing t's rows could change its verdict. A table that has

@@ -25,7 +25,6 @@ type Controller struct {
 	archive   *archiving.Manager
 }
 
-// New returns the Controller of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, monitor *monitor.Monitor, settings *serverconf.Manager,

@@ -181,7 +181,8 @@ func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data
 		return false
 	}
 	out.Running, out.PID, out.Reason = true, g.Pid, "PostgreSQL is starting"
-	// Leave Version empty, because a released gate may be about to accept writes.
+	// Leave Version empty: it tells the planner that no writes are possible, which may soon be
+	// false.
 	if !g.waiting() {
 		return true
 	}

@@ -64,7 +64,7 @@ func (c *Controller) createPlaceholder(ctx context.Context, st *datadir.State, d
 	}
 	next := *st
 	next.Blank, next.Initialised, next.System, next.Rewound = ctl.System, false, "", ""
-	// An operator removed the data, which does not mean that the last copy failed.
+	// An operator has removed the data, so the next clone must not assume that the last one failed.
 	if st.System != "" {
 		next.Spared = 0
 	}
@@ -143,7 +143,7 @@ func (c *Controller) StartPlaceholder(ctx context.Context, data string) error {
 	if !st.IsPlaceholder(data) { // the directory was wiped, and the next start fills it again
 		return errors.Join(datadir.ErrNoData, c.StopGate(ctx))
 	}
-	// The parameters may have changed. The release finds the options again.
+	// Rewrite the configuration for new parameters. ReleaseAsStandby computes the options itself.
 	if _, _, err := c.prepareRole(ctx, st, data); err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (c *Controller) Promote(ctx context.Context, args model.Args) (model.Result
 	if err != nil {
 		return model.Result{}, err
 	}
-	// The marker is read after the process was found: a later fence stops that very process.
+	// Read the state after finding the process, so that any fence we miss stops that same process.
 	before, err := c.data.LoadState()
 	if err != nil {
 		return model.Result{}, err
@@ -245,11 +245,11 @@ func (c *Controller) awaitRecovery(ctx context.Context, p *postmaster.Process) e
 	})
 }
 
-// drillTimelines is how many timeline numbers a promoted standby site leaves to its source, which
-// skips several itself with each restore.
+// drillTimelines is how many timeline numbers a promoted standby cluster skips. They are left for
+// its source, which may keep running and skips several numbers with each restore.
 const drillTimelines = 4*wal.SpareTimelines - 1
 
-// preparePromotion gives a standby the settings of a primary and takes it off the archive.
+// preparePromotion gives a standby the settings of a primary and stops it fetching archived WAL.
 func (c *Controller) preparePromotion(ctx context.Context, before, st datadir.State, p *postmaster.Process) error {
 	archive := c.settings.KnownTimelines()
 	mode := serverconf.FetchNumbers
@@ -257,8 +257,8 @@ func (c *Controller) preparePromotion(ctx context.Context, before, st datadir.St
 		mode = serverconf.FetchNothing
 	}
 	taken := c.settings.TakenTimeline(p.Data, archive.Newest, before.Epoch, st.Epoch)
-	// In a drill the source goes on. It cannot see which numbers this site's own repository has,
-	// and its next timelines will be archived there too.
+	// Skip extra timeline numbers: in a drill the source keeps running, cannot see this cluster's
+	// repository, and will have its next timelines archived there too.
 	if cluster, _ := dbhooks.ReadClusterInfo(c.cfg.Dir); before.FollowsRemote() && cluster.SecondBackups != nil {
 		taken = max(taken, c.data.ClusterTimeline(p.Data)) + drillTimelines
 	}

@@ -25,8 +25,9 @@ func (c *Controller) Reconnect(ctx context.Context, client *session.Client, from
 // neither a session nor a process title shows the cause.
 const conflictAfter = 5 * time.Second
 
-// replayMayBeBlocked asks through the monitoring session. The login in UnblockReplay would take CPU
-// time from a promotion that is merely slow.
+// replayMayBeBlocked reports whether queries may be blocking replay. It uses the monitoring
+// session, because a new login, as in UnblockReplay, would take CPU time from a merely slow
+// promotion.
 func (c *Controller) replayMayBeBlocked(ctx context.Context, p *postmaster.Process) bool {
 	if p.Phase() != "ready" { // there are no readers
 		return false

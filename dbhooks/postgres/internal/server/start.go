@@ -72,7 +72,8 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 		options = append(options, conf.Set(conf.ReleaseSetting, release.Version))
 	}
 	args := append([]string{program, "-D", data}, conf.AsArguments(options)...)
-	// A placeholder would reject every login, at which libpq stops instead of trying the next host.
+	// Hold a placeholder back too: libpq would stop at its rejected login and not try the next
+	// host.
 	if waits || st.IsPlaceholder(data) {
 		args = gated(args)
 	}
@@ -94,8 +95,8 @@ func (c *Controller) removeLeftovers(data string) error {
 	}
 	c.settings.AllowFetch()
 	err := fsutil.RemoveFiles(data, pendingPromoteName)
-	// PostgreSQL refuses an empty or garbled postmaster.pid, which a power loss can leave. A new
-	// one may belong to a server that is starting; a negative ID to one in single-user mode.
+	// PostgreSQL refuses an empty or garbled postmaster.pid, which a power loss can leave. Keep a
+	// new file (a server may be starting) and one with a negative ID (single-user mode).
 	lock := filepath.Join(data, "postmaster.pid")
 	text, unread := os.ReadFile(lock)
 	var pid int
@@ -150,7 +151,8 @@ func (c *Controller) prepareRole(
 	if waits = resumable(st, data) && c.data.SetInterlock(data); !waits {
 		err = c.prepareStandby(data)
 	}
-	// On a primary, the file marks a restored backup, which needs all the WAL in the archive.
+	// Keep recovery.signal only on a primary, where it marks a restore that needs the archive's
+	// WAL.
 	if p, _ := postmaster.Find(data); err == nil && p == nil && !st.Primary {
 		err = fsutil.RemoveFiles(data, control.RecoverySignal)
 	}

@@ -150,7 +150,7 @@ func stampFiles(files []string) string {
 	return string(stamp)
 }
 
-// RepeatRejectedReload reloads a corrected configuration if the server has missed our changes.
+// RepeatRejectedReload reloads the configuration after an error that blocked a reload is fixed.
 func (m *Manager) RepeatRejectedReload(ctx context.Context, in session.Info, p *postmaster.Process) error {
 	wasBroken := m.brokenConfig
 	m.brokenConfig = m.ConfigProblem(ctx, p.Data) != ""

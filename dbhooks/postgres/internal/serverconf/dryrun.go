@@ -67,7 +67,6 @@ func (m *Manager) NewTrialOf(program string, parameters map[string]string) (*Tri
 // version must be that of its program.
 func (t *Trial) UseControlFileOf(data string) { t.control = data }
 
-// Close removes the trial's directory.
 func (t *Trial) Close() { _ = os.RemoveAll(t.dir) }
 
 func (t *Trial) write(name string, text []byte) error {

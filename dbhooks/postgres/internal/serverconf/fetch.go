@@ -147,7 +147,8 @@ func (m *Manager) RestrictFetch(p *postmaster.Process, mode FetchMode) {
 			for _, child := range postmaster.DescendantsOf(pid) {
 				_ = syscall.Kill(child, syscall.SIGKILL) // it may have exited
 			}
-			// The script must see the mode, or it reports the signal to the server.
+			// Wait for the script: if the mode is cleared first, it passes the signal to the
+			// server.
 			ctx, cancel := context.WithTimeout(context.Background(), ArchivePatience)
 			_ = dbhooks.Ended(ctx, pid)
 			cancel()

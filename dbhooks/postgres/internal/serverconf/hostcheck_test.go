@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestDescribeAccess(t *testing.T) {
+func TestUnusablePathsAreReported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.Symlink("/nowhere", filepath.Join(dir, "link")); err != nil {

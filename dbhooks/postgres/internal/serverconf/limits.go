@@ -19,11 +19,11 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// FitLimits returns the settings without which these data would not start as a standby: the limits
-// of the primary that wrote them, where the configuration has less.
+// FitLimits returns the limits, such as max_connections, that must be raised for these data to
+// start as a standby, because the primary that wrote them had higher ones.
 //
-// A new database, and a primary that has a standby.signal, could then never get lower limits. After
-// a clean shutdown they first write the new limits to the WAL in single-user mode.
+// That alone would keep a new database, or a primary that starts as a standby, from ever lowering a
+// limit. After a clean shutdown, single-user mode therefore writes their new limits to the WAL.
 func (m *Manager) FitLimits(ctx context.Context, st datadir.State, data string) ([]conf.Setting, error) {
 	if p, err := postmaster.Find(data); err != nil || p != nil {
 		return nil, err

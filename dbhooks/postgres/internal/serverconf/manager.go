@@ -27,7 +27,6 @@ type Manager struct {
 	secondFilesErr    error // the same for the second repository
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, data *datadir.Dir, programs *binaries.Set, dialer *session.Dialer,
 ) *Manager {

@@ -27,9 +27,9 @@ import (
 	"ferryman/internal/wait"
 )
 
-// A hand-back keeps the precedence of the generated configuration. The presets go before the host's
-// own lines in postgresql.conf, and the settings of this node after them. The parameters and the
-// replication settings go to postgresql.auto.conf, which other users cannot read.
+// A hand-back moves Ferryman's settings into the server's own files, with the same precedence. In
+// postgresql.conf, presets go before the host's lines and this node's settings after them.
+// Parameters and replication settings go to postgresql.auto.conf, which other users cannot read.
 const (
 	defaultsBlock = "# Defaults from `ferryman hand-back`. Later lines override them.\n"
 	nodeBlock     = "# Settings from `ferryman hand-back`. See also postgresql.auto.conf.\n"
@@ -267,8 +267,8 @@ func (s standalone) planAutoConfig(fixed []conf.Setting, raised map[string]int) 
 	return nil
 }
 
-// conninfo returns the standby's primary_conninfo. It changes only if a file has to move, because
-// the standby then reconnects, and only after it has replayed the WAL that it has.
+// conninfo returns the standby's primary_conninfo, unchanged unless a file in it has to move. A
+// change makes the standby reconnect, which it does only after replaying all its WAL.
 func (s standalone) conninfo() string {
 	now := s.running["primary_conninfo"]
 	next := conninfoPath.ReplaceAllStringFunc(now, func(option string) string {

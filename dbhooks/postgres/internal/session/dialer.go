@@ -25,7 +25,6 @@ type Dialer struct {
 	loginErr error
 }
 
-// NewDialer returns the Dialer of one node.
 func NewDialer(cfg dbhooks.Config, data *datadir.Dir) *Dialer {
 	return &Dialer{cfg: cfg, data: data}
 }

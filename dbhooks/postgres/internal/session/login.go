@@ -20,7 +20,7 @@ import (
 	"ferryman/internal/host/hostname"
 )
 
-// The agent's sessions use mainDatabase unless it is missing, closed or locked.
+// The agent's sessions use MainDatabase unless it is missing, closed or locked.
 const (
 	MainDatabase     = "postgres"
 	FallbackDatabase = "template1"

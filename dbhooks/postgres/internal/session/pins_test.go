@@ -11,7 +11,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-func TestPinnedNames(t *testing.T) {
+func TestPinnedAddressesApplyToConninfoAndListenAddresses(t *testing.T) {
 	d := NewDialer(dbhooks.Config{Dir: t.TempDir(), Address: "n2:5432"}, nil)
 	ips := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
 	for _, c := range []struct {

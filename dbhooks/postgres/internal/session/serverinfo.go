@@ -72,7 +72,7 @@ type Receiver struct {
 // Address returns the host and port of the server that the receiver is connected to.
 func (r *Receiver) Address() string { return net.JoinHostPort(r.Host, strconv.Itoa(r.Port)) }
 
-// infoQuery returns an info as JSON. A WAL receiver reports "streaming" before it has requested
+// infoQuery returns an Info as JSON. A WAL receiver reports "streaming" before it has requested
 // anything, even if it is about to be refused. Until its first message, the send and receipt times
 // both equal its start time, so the query ignores such a receiver for one second.
 const infoQuery = `select json_build_object(
@@ -174,7 +174,6 @@ func (c *Client) queryLineage(ctx context.Context, in Info) (wal.Lineage, error)
 	return p, nil
 }
 
-// Position returns the server's position.
 func (in Info) Position() wal.Position {
 	return wal.Position{System: in.System, Timeline: in.Timeline, LSN: in.LSN, Names: in.Names}
 }
@@ -185,7 +184,6 @@ func (in Info) VersionNumber() string {
 	return version
 }
 
-// Major returns the server's major version.
 func (in Info) Major() int { return in.Number / 10000 }
 
 // IsStreaming reports whether the standby is streaming from its source.

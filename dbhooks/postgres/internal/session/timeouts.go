@@ -17,7 +17,7 @@ const Patience = 2 * time.Second
 // UpkeepTimeout bounds upkeep queries, because the disk is not probed in the meantime.
 const UpkeepTimeout = 5 * time.Second
 
-// QueryTimeout bounds the queries of a Status whose caller allows more.
+// QueryTimeout bounds the queries of Status, even if its context allows more time.
 const QueryTimeout = 5 * time.Second
 
 // QueryContext reserves part of ctx's time for finding out why a query did not return.

@@ -113,8 +113,8 @@ func checkSameSystem(own, remote string) error {
 		"%s); to copy it, stop this server and move the contents of its data directory away", model.ErrConflict, remote, own)
 }
 
-// restoreRemote restores the newest backup from which the archive leads to the source's timeline.
-// primary is the line of the source's primary, if one has answered.
+// restoreRemote restores the newest backup from which archived WAL leads to the source's timeline.
+// primary is the timeline of the source's primary, if one has answered.
 func (m *Manager) restoreRemote(
 	ctx context.Context, c *repair.Clone, j *backup.Job, primary remoteLine, system string,
 ) error {
@@ -147,7 +147,7 @@ func (m *Manager) restoreRemote(
 	return err
 }
 
-// downloadRemote fills the spare directories with the plan's backup, and leads it onto line.
+// downloadRemote restores the plan's backup into spare directories, with line's history files.
 func downloadRemote(ctx context.Context, c *repair.Clone, j *backup.Job, plan backup.RecoveryPlan, line remoteLine) error {
 	restored, err := j.NewCopy(ctx, plan)
 	if err != nil {

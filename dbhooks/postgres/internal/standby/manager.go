@@ -29,7 +29,6 @@ type Manager struct {
 	remote remoteState
 }
 
-// New returns the Manager of one node.
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, dialer *session.Dialer,
 	monitor *monitor.Monitor, settings *serverconf.Manager, server *server.Controller,

@@ -159,14 +159,14 @@ func (m *Manager) preflight(
 	if archived == nil || len(result.Blockers) > 0 {
 		return result, nil
 	}
-	// The promoted server then archives the segments that it has streamed, but the source has not.
+	// Record the archive's end, so that the promoted server archives the later, streamed segments.
 	return result, fsutil.SaveRecord(m.cfg.Dir, archiving.MarkName,
 		archiving.Mark{System: own.System, Timeline: own.Timeline, Unarchived: uint64(archived.End())})
 }
 
-// whyNotPromoted returns why the source forbids a promotion at own, or "". planned reports that own
-// is where the source was demoted. Without that proof, a source that has only standbys may be in
-// the middle of a switchover or failover.
+// whyNotPromoted returns why the source cluster's state forbids a promotion at position own, or "".
+// planned means that the source was demoted at own. Otherwise a source that has only standbys may
+// be in the middle of a switchover or failover.
 func (s remoteSurvey) whyNotPromoted(own wal.Lineage, received wal.LSN, planned bool) string {
 	const otherwise = ", or remove it from standby.sources"
 	switch {

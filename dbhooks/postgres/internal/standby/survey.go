@@ -28,7 +28,7 @@ type remoteLine struct {
 	recorded uint32
 }
 
-// install gives a standby on timeline own the history files that lead it onto the line.
+// install writes the history files that a standby on timeline own needs to reach timeline l.
 func (l remoteLine) install(data string, own uint32) error {
 	for n := l.Timeline; n > own; n-- { // newest first: the server then finds all at once
 		text := l.text
@@ -42,10 +42,10 @@ func (l remoteLine) install(data string, own uint32) error {
 	return nil
 }
 
-// remoteSurvey is what the remote cluster's servers and repository say.
+// remoteSurvey summarizes the answers of the remote cluster's servers and repository.
 type remoteSurvey struct {
-	// line is the newest timeline that a primary or the repository vouches for. Its system is empty
-	// if there is none.
+	// line is the newest timeline that a primary or the repository confirms. Its System is empty if
+	// there is none.
 	line remoteLine
 	// address is the best server to stream from, and end its position.
 	address string
@@ -84,7 +84,7 @@ type remoteServer struct {
 	err      error
 }
 
-// survey asks the remote cluster where own can continue. own is zero on a node without data.
+// survey finds where a standby at position own can get more WAL. own is zero without data.
 func (m *Manager) survey(ctx context.Context, remote dbhooks.StandbySource, own wal.Lineage) (found remoteSurvey) {
 	servers := make([]remoteServer, len(remote.Addresses))
 	var asked sync.WaitGroup
@@ -245,8 +245,8 @@ func newRemoteLine(system string, timeline uint32, text string) remoteLine {
 		Ancestors: wal.ParseBranches(text)}, text: text}
 }
 
-// readRemoteCatalog returns the newest unbroken WAL in the archive, or nil if own cannot lead
-// there. It also finds a last timeline that no owner has recorded.
+// readRemoteCatalog returns the archive's newest unbroken WAL, or nil if position own is not on its
+// history. It also remembers a newest timeline that is missing from the owner record.
 func (m *Manager) readRemoteCatalog(
 	ctx context.Context, r dbhooks.Repository, own wal.Lineage,
 ) (last *backup.Span, err error) {

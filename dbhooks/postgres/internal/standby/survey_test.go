@@ -30,7 +30,7 @@ func TestChoiceOfARemoteServer(t *testing.T) {
 		archived wal.Lineage
 		address  string
 		timeline uint32
-		// Why a planned and a forced promotion must wait.
+		// The expected reasons for refusing a planned and a forced promotion.
 		planned, forced string
 	}{
 		"after a failover": {servers{standby("a", first), primary("b", second)}, first, "b", 2,

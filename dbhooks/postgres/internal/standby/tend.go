@@ -174,7 +174,7 @@ func (m *Manager) localPosition(ctx context.Context, data string) (wal.Lineage, 
 
 func (p remoteProgress) isStalled() bool { return p.at > 0 && time.Since(p.moved) > monitor.StuckAfter }
 
-// explainRemote records in progress why the node gets no WAL by streaming, or none at all.
+// explainRemote sets progress.unstreamed and trouble: why the node does not stream, or gets no WAL.
 func (m *Manager) explainRemote(
 	remote dbhooks.StandbySource, own wal.Lineage, found remoteSurvey, progress *remoteProgress,
 ) {

@@ -13,15 +13,14 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
-// PlaceholderHistory fills the history file of a timeline that another server started. A promotion
-// skips the number, and no standby follows a timeline without a parent. Standbys need the file too,
-// because PostgreSQL stops searching for newer timelines at the first missing number.
+// PlaceholderHistory is the history file's content for a timeline number that another server has
+// used. A promotion skips the number, and no standby follows it, because it has no parent. Standbys
+// need the file too: PostgreSQL stops searching for newer timelines at the first missing number.
 const PlaceholderHistory = "# This timeline was started outside the cluster.\n"
 
 // HistoryName returns the name of a timeline's history file.
 func HistoryName(timeline uint32) string { return fmt.Sprintf("%08X.history", timeline) }
 
-// HistoryPath returns the path of a timeline's history file in data.
 func HistoryPath(data string, timeline uint32) string {
 	return filepath.Join(data, DirName, HistoryName(timeline))
 }

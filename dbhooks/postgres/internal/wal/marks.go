@@ -254,8 +254,7 @@ func (f *fields) time() time.Time {
 	return time.Time{}
 }
 
-// WidenXID returns the transaction ID with an epoch that has the given low half and is nearest to
-// near.
+// WidenXID returns the 64-bit transaction ID that has xid as its low half and is closest to near.
 func WidenXID(xid uint32, near uint64) uint64 {
 	if wide := int64(near) + int64(int32(xid-uint32(near))); wide >= 0 {
 		return uint64(wide)

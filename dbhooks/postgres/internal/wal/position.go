@@ -144,8 +144,8 @@ func (p Lineage) Segment(at LSN, size uint64) string {
 	return SegmentName(p.Timeline, at, size)
 }
 
-// ForksFrom reports whether own has WAL that can never become part of the line. Being further along
-// the same line is no fork: the line may be known from a server that is behind.
+// ForksFrom reports whether own has WAL that can never become part of line. Being ahead on the same
+// timeline is no fork, because line may come from a server that is behind.
 func (own Lineage) ForksFrom(line Lineage) bool {
 	for i := range min(len(own.Ancestors), len(line.Ancestors)) {
 		if own.Ancestors[i] != line.Ancestors[i] {

@@ -61,7 +61,7 @@ func TestParseBranches(t *testing.T) {
 	}
 }
 
-func TestForksFromRemoteLine(t *testing.T) {
+func TestForksFromDetectsDivergenceFromARemoteTimeline(t *testing.T) {
 	t.Parallel()
 	on := func(timeline uint32, at LSN, before ...Branch) Lineage {
 		return Lineage{Position{System: "7", Timeline: timeline, LSN: at}, before}
