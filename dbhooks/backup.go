@@ -26,7 +26,7 @@ import (
 // repository belongs to another cluster, or the target cannot be reached. Errors contain no
 // secrets.
 type BackupEngine interface {
-	// BackupTraits does not change while the agent runs.
+	// BackupTraits describes the engine's backups. The result is constant while the agent runs.
 	BackupTraits() model.BackupTraits
 
 	// PrepareBackups creates the repository if necessary, and checks that it belongs to this
@@ -47,7 +47,8 @@ type BackupEngine interface {
 	// job.Target, checks the data and removes the directory. It never writes to the repository.
 	VerifyBackup(ctx context.Context, job BackupJob) (model.RestorePoint, error)
 
-	// ExpireBackups removes the backups in job.Expired and the log that only they need.
+	// ExpireBackups removes the backups in job.Expired, and any archived log (such as WAL) that no
+	// remaining backup needs.
 	ExpireBackups(ctx context.Context, job BackupJob) error
 
 	// RestoreBackup restores job.Backup and replays the archive up to job.Target. It succeeds only
@@ -108,21 +109,21 @@ type BackupJob struct {
 	Full bool `json:"full,omitempty"`
 	// Backup is the backup to verify or restore, or the oldest one that an expiry keeps.
 	Backup model.Backup `json:"backup,omitzero"`
-	// Target is where replay ends. The zero value means the end of the archive, which must not be
-	// before Reach. Engines without PointInTime ignore both.
+	// Target is where replay stops. The zero value means the end of the archive, and replay must
+	// then get at least to the position Reach. Engines without PointInTime ignore both fields.
 	Target model.RestoreTarget `json:"target,omitzero"`
 	Reach  model.Place         `json:"reach,omitzero"`
-	// Expired are the oldest backups, oldest first. The next one, Backup, is a full backup.
+	// Expired lists the backups to remove, oldest first. Backup, a full backup, follows them.
 	Expired []model.Backup `json:"expired,omitempty"`
 	// Restore identifies a restore of the cluster.
 	Restore  uint64 `json:"restore,omitempty"`
 	Dir      string `json:"dir,omitempty"`
 	TakeOver bool   `json:"takeOver,omitempty"`
-	// Reclaim names the cluster from which PrepareBackups takes the repository back, if that is the
-	// owner. What it has added there must no longer be restored.
+	// Reclaim names another cluster. If that cluster owns the repository, PrepareBackups takes the
+	// repository back, and the data that the other cluster added must no longer be restored.
 	Reclaim string `json:"reclaim,omitempty"`
-	// Existed reports that the cluster has used the repository. If it is empty now, its storage is
-	// missing, and it must not be created again.
+	// Existed reports that the cluster has used the repository before. An empty repository then
+	// means that its storage is missing, and the repository must not be created again.
 	Existed bool `json:"existed,omitempty"`
 	// Damaged are the IDs of the backups that a verification has found damaged.
 	Damaged []string `json:"damaged,omitempty"`
@@ -150,7 +151,7 @@ func (j BackupJob) Notef(format string, args ...any) {
 	}
 }
 
-// Repository is a repository as one node uses it. Its Name is always set.
+// Repository is a backup repository with this node's means of access. Its Name is always set.
 type Repository struct {
 	model.Repository
 	// Cluster is this cluster's ID, for the repository's owner record.
@@ -172,7 +173,8 @@ const (
 	CAFile            = "s3-ca.pem" // optional
 )
 
-// BackupSecrets must never appear in arguments, logs, errors or results.
+// BackupSecrets are a repository's keys. They must never appear in arguments, logs, errors or
+// results.
 type BackupSecrets struct {
 	// EncryptionKey is empty for an unencrypted repository.
 	EncryptionKey string

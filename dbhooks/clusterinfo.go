@@ -26,7 +26,7 @@ type ClusterInfo struct {
 	Histories []string `json:"histories,omitempty"`
 	// Epoch is the epoch of the cluster's current primary.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// Settings are those of this node in the desired state.
+	// Settings are this node's settings in the desired state.
 	Settings model.NodeSettings `json:"settings,omitzero"`
 	// ApplyDelays holds the applyDelay of each delayed member, by its address in Members.
 	ApplyDelays map[string]model.Duration `json:"applyDelays,omitempty"`

@@ -13,9 +13,9 @@ import (
 // must refuse to start the server, even after a reboot: only the cluster knows which version may
 // open the data. Every operation but OpMajorConvert must be repeatable after an interruption.
 type MajorEngine interface {
-	// DoMajor runs one operation of a major upgrade or of its reserve.
+	// DoMajor runs one operation of a major upgrade, or of the reserve replica kept for a rollback.
 	DoMajor(ctx context.Context, op model.Op, job MajorJob) (model.Result, error)
-	// ServeMajor writes what another node's operation fetches with MajorJob.Fetch.
+	// ServeMajor writes the data that an operation on another node requests with MajorJob.Fetch.
 	ServeMajor(ctx context.Context, op model.Op, args model.MajorArgs, to io.Writer) error
 }
 

@@ -12,7 +12,7 @@ import (
 // directories. The rules of BackupEngine apply. In every call, job.Dir is a directory that the
 // agent creates and removes.
 type Snapshotter interface {
-	// SnapshotTraits returns false if this instance of the engine has no backups after all.
+	// SnapshotTraits describes the backups. It returns false if this engine instance has none.
 	SnapshotTraits() (model.BackupTraits, bool)
 
 	// CreateSnapshot passes each file of a consistent snapshot to add, one at a time. job.Dir is

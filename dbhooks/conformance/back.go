@@ -61,7 +61,7 @@ func restartsWithoutData(t T, s Suite) {
 	}
 	empty.expectRefusal(t, model.OpPromote, model.Args{Epoch: 1})
 	empty.expectBlocker(t, model.Args{Epoch: 2, Alone: true})
-	// The switchover to the replica waits until the replica has reached what the fence reports.
+	// As in a switchover, the replica must reach the fence's position before it is promoted.
 	end := empty.must(t, model.OpFence, model.Args{Epoch: 1})
 	other.must(t, model.OpVerify, model.Args{History: end.History, Position: end.Position})
 	other.must(t, model.OpPromote, model.Args{Epoch: 2})

@@ -38,7 +38,7 @@ func (n *node) revive(t T) {
 }
 
 // fenceStopsAfterReplicas checks that a fenced primary exits only after a lagging, streaming
-// replica has caught up. No other server could send it the rest.
+// replica has caught up. After the exit, no server could send that replica the missing writes.
 func fenceStopsAfterReplicas(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, slow := nodes[0], nodes[2]

@@ -45,7 +45,7 @@ func newNode(t T, s Suite, cfg dbhooks.Config) *node {
 	t.Helper()
 	cfg.Dir = filepath.Join(t.TempDir(), "data")
 	t.Cleanup(func() {
-		// A write that outlasted its Status call on a slow disk can add a file during the removal.
+		// Retry, because a file write begun by Status can finish during the removal on a slow disk.
 		const attempts = 3
 		for range attempts {
 			if os.RemoveAll(cfg.Dir) == nil {

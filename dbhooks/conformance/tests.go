@@ -341,8 +341,8 @@ func divergedDataArePreserved(t T, s Suite) {
 		t.Errorf("repeating a finished clone must succeed without preserving old data again "+
 			"(Result.SetAside must be empty); got result %+v and error %v", again, err)
 	}
-	// The first follow failed. If the instance still names that primary, it must now be streaming,
-	// because the planner would not repeat the operation.
+	// The follow before the clone failed. If the instance still reports that it follows that
+	// primary, it must be streaming by now, because the planner would not send follow again.
 	nodes[0].until(t, "the replica is streaming or reports why it is not", func(in model.Instance) bool {
 		return in.Following != from.From || in.Streaming
 	})

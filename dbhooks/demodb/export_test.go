@@ -1,4 +1,4 @@
 package demodb
 
-// Bind opens an operation's connection.
+// Bind exports bind, which opens a connection that is tied to one server process.
 var Bind = bind

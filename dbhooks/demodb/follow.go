@@ -148,8 +148,8 @@ func openStream(ctx context.Context, from string, req request) (net.Conn, *bufio
 	return conn, r, res, nil
 }
 
-// receive passes the entries of a stream to take in batches of those that have arrived, with the
-// size of the sender's log if a heartbeat reported it.
+// receive reads a replication stream and calls take with each batch of entries that has arrived.
+// primarySize is the size of the sender's log in bytes, or 0 if the batch had no heartbeat.
 func receive(conn net.Conn, r *bufio.Reader, take func(batch []entry, primarySize uint64) error) error {
 	for {
 		if err := conn.SetReadDeadline(time.Now().Add(silence)); err != nil {

@@ -72,7 +72,7 @@ func TestJournalKeepsEntries(t *testing.T) {
 }
 
 // A crash may cut the log anywhere. Complete entries are kept and the rest is truncated.
-func TestJournalCutsATornEnd(t *testing.T) {
+func TestJournalTruncatesIncompleteLastEntry(t *testing.T) {
 	t.Parallel()
 	want := someEntries()
 	dir, size := writeJournal(t, want)
@@ -103,7 +103,8 @@ func TestJournalCutsATornEnd(t *testing.T) {
 	}
 }
 
-// Damage before the end must never be taken for a torn end: acknowledged writes are behind it.
+// Damage in the middle of the log must not be truncated like an incomplete last entry, because
+// acknowledged writes follow it.
 func TestJournalRefusesDamage(t *testing.T) {
 	t.Parallel()
 	dir, _ := writeJournal(t, someEntries())

@@ -17,7 +17,7 @@ import (
 
 const plantedVariable = "DEMODB_PLANTED_BUG"
 
-// planted is an engine with a bug, to show that the suite finds it.
+// planted is an engine with a deliberate bug, which the conformance suite must detect.
 type planted struct {
 	*demodb.Engine
 	cfg dbhooks.Config

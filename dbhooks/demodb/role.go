@@ -14,8 +14,8 @@ import (
 // Role changes. Each runs with admin held, and is durable before it takes effect or is answered.
 
 // honorMarkerFence applies a fence that the agent or the guard wrote to the marker file. They
-// normally kill the process as well, but cannot if another unit runs it. Its copy of the marker
-// would then conflict with the file in every later role change.
+// normally kill the server too, but cannot if another unit runs it. Without this call, the server's
+// in-memory marker would conflict with the file in every later role change.
 func (s *server) honorMarkerFence(ctx context.Context) error {
 	var saved dbhooks.Marker
 	if err := dbhooks.LoadMarker(s.dir, &saved); err != nil {

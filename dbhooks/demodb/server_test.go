@@ -188,7 +188,7 @@ func TestFaultSlowCatchUp(t *testing.T) {
 	}
 }
 
-func TestFaultLieHealthy(t *testing.T) {
+func TestVerifyDetectsReplicaThatFalselyReportsHealthy(t *testing.T) {
 	t.Parallel()
 	e, first := primary(t)
 	liar, _, _ := serve(t, demodb.Release{Faults: demodb.Faults{LieHealthy: true}})

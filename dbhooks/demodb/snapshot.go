@@ -78,7 +78,7 @@ func (e *Engine) InstallSnapshot(_ context.Context, job dbhooks.BackupJob) (setA
 		return "", err
 	}
 	defer unlock()
-	// The marker comes first, so that the restored log never follows the old primary.
+	// Update the marker first, so that the restored server never replicates from the old primary.
 	var marker dbhooks.Marker
 	if err := dbhooks.LoadMarker(e.cfg.Dir, &marker); err != nil {
 		return "", err
@@ -106,7 +106,7 @@ func (e *Engine) InstallSnapshot(_ context.Context, job dbhooks.BackupJob) (setA
 	return setAside, atomicfile.Rename(logPath(job.Dir), logPath(db))
 }
 
-// asideLayout is the name of a directory with preserved data, as a time layout.
+// asideLayout is the time.Format layout for the name of a directory with preserved data.
 const asideLayout = "set-aside-20060102T150405.000000000Z"
 
 // asidePath returns a new path in dir for data that are replaced.

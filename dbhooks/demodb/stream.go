@@ -75,7 +75,7 @@ func (s *server) endStream(conn net.Conn) {
 	s.notify()
 }
 
-// send streams the log until the connection is closed, which readAcks does.
+// send streams the log until readAcks closes the connection.
 func (s *server) send(ctx context.Context, conn net.Conn, journal *journal, position uint64) {
 	beat := time.NewTicker(beatInterval)
 	defer beat.Stop()
@@ -109,7 +109,7 @@ func (s *server) send(ctx context.Context, conn net.Conn, journal *journal, posi
 	}
 }
 
-// idle waits until there is something to send: an entry, or a beat that is due.
+// idle waits until there is a new entry to send or a heartbeat is due.
 func (s *server) idle(ctx context.Context, changed <-chan struct{}, beat <-chan time.Time, journal *journal,
 	position uint64) bool {
 	for {

@@ -37,8 +37,8 @@ func TestExample(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A binary with the race detector sleeps for a second at each end, unless told otherwise; the
-	// example runs many.
+	// A binary built with the race detector sleeps for a second when it exits. Turn that off,
+	// because the example engine runs the binary many times.
 	program := script(t, "GORACE=atexit_sleep_ms=0 exec '"+binary+"' \"$@\"")
 	conformance.Run(t, conformance.Suite{
 		New: func(cfg dbhooks.Config) dbhooks.Engine {
@@ -80,8 +80,8 @@ func hook(t *testing.T, body string) string {
 func script(t *testing.T, body string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "script")
-	// No fork may happen meanwhile: its child would hold the file open for writing, and the kernel
-	// refuses to run such a file.
+	// Block forks while the script is being written. A child would inherit the open file, and the
+	// kernel refuses to run a file that is open for writing.
 	syscall.ForkLock.RLock()
 	err := os.WriteFile(path, []byte("#!/bin/sh\n"+body+"\n"), 0o700)
 	syscall.ForkLock.RUnlock()
@@ -141,8 +141,8 @@ func TestExitCodesAndOutput(t *testing.T) {
 func TestTimeoutKillsProcessGroup(t *testing.T) {
 	t.Parallel()
 	mark := filepath.Join(t.TempDir(), "fifo")
-	// The grandchild holds the pipe's other end open for as long as it lives: the read below ends
-	// when it is gone.
+	// The grandchild keeps the pipe open for writing, so the read below returns only once it has
+	// exited.
 	e := open(t, `mkfifo "`+mark+`"; (exec sleep 1000 >"`+mark+`") & wait`)
 	ctx, cancel := context.WithCancel(t.Context())
 	answer := make(chan error, 1)

@@ -17,7 +17,6 @@ import (
 	"ferryman/model"
 )
 
-// Limits on a program's output.
 const (
 	maxOutput = 64 << 10
 	maxReason = 4 << 10

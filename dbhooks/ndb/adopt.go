@@ -60,15 +60,15 @@ func (m *managementNode) describeAdoption(in *model.Instance, home string, serve
 	}
 }
 
-// assignsID reports whether the planner would give the ID of a management or data node to a node of
-// the same type.
+// assignsID reports whether the ID of management or data node n lies in the range that the planner
+// uses for n's role.
 func (p product) assignsID(n mgm.Node) bool {
 	role, _ := model.FindRole(p.roles(), map[mgm.NodeType]string{mgm.Management: RoleManagement, mgm.Data: RoleData}[n.Type])
 	return role.FirstID <= n.ID && n.ID <= role.LastID
 }
 
-// checkAdoptedParameters refuses to adopt a cluster with other parameters than it runs.
-// Its processes are recorded as having been started with them, and rollbacks return to them.
+// checkAdoptedParameters refuses an adoption if parameters differ from those that the cluster runs.
+// Adoption records them as the processes' start parameters, which a rollback would restore.
 func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot, parameters map[string]string) error {
 	want, err := m.generate(v.topology, parameters)
 	if err != nil {
@@ -101,9 +101,9 @@ func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot,
 	return nil
 }
 
-// droppedParameter describes a default of the data nodes that the original config.ini has and want
-// lacks, or returns "". It also compares the values that are not numbers, which a management node
-// does not serve as they were written.
+// droppedParameter describes a [ndbd default] setting of the original config.ini that want lacks,
+// or returns "". It also compares non-numeric values, because a management node reports those in
+// another form, so that they cannot be checked against the running configuration.
 func droppedParameter(original, want *configini.Config) string {
 	defaults := original.Defaults[configini.Data]
 	for _, name := range slices.Sorted(maps.Keys(defaults)) {
@@ -169,8 +169,8 @@ func (m *managementNode) copyAdoptedConfig(v snapshot) error {
 	return m.writeFile(adoptedFile, text)
 }
 
-// checkCanJoin returns why a new management node of an adopted cluster could not start, or nil. The
-// running one is restarted for it, and serves no configuration until both are up.
+// checkCanJoin returns why a new management node of an adopted cluster could not start, or nil.
+// Adding it restarts the existing one, which then serves no configuration until both are up.
 func (m *managementNode) checkCanJoin(v snapshot) error {
 	if v.self.ID == 0 || !v.topology.Adopted || exists(m.path(adoptedFile)) {
 		return nil
@@ -179,9 +179,9 @@ func (m *managementNode) checkCanJoin(v snapshot) error {
 	return err
 }
 
-// idInConfig returns the ID of the one data node that the served configuration has on this host, or
-// in this service's directory if the host has several. Otherwise it returns 0. It is for a node
-// that leaves no file with its ID there, as with FileSystemPath and --nodaemon.
+// idInConfig looks up this data node's ID in the management nodes' configuration, by host and, if
+// the host has several data nodes, by directory. It returns 0 unless exactly one matches. It is
+// needed if no file in the data directory shows the ID, as with FileSystemPath and --nodaemon.
 func (d *dataNode) idInConfig(ctx context.Context, v snapshot) int {
 	client, err := d.client(d.managementAddrs(v)...)
 	if err != nil {

@@ -19,8 +19,8 @@ func (s *service) configureClient(ctx context.Context, args model.Args) (model.R
 	return model.Result{RestartNeeded: err == nil && v.running() && ownParametersChanged(v, s.role)}, err
 }
 
-// clientBlockers returns why a serving SQL node or REST server must keep running: it could not
-// start again, or it is the last one available of several.
+// clientBlockers returns why a serving SQL node or REST server must not be stopped: it could not
+// start again, or its role has other nodes and none of them is connected.
 func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	if v.self.ID == 0 || !v.self.Runs() {
 		return nil

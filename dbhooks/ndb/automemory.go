@@ -25,7 +25,7 @@ const (
 	minPageBuffer      model.Bytes = 64 << 20
 )
 
-// automaticMemory holds the parameters of the calculation. Zero means computed.
+// automaticMemory holds the inputs of RonDB's memory sizing. Zero leaves a size to RonDB.
 type automaticMemory struct {
 	budget, data, pageBuffer model.Bytes
 	buffers, system          model.Bytes
@@ -57,7 +57,7 @@ func parseAutomaticMemory(params configini.Params, inContainer bool) automaticMe
 	return m
 }
 
-// isFixed reports whether the parameters leave nothing that grows to fill the budget.
+// isFixed reports whether both DataMemory and DiskPageBufferMemory are set explicitly.
 func (m automaticMemory) isFixed() bool { return m.data != 0 && m.pageBuffer != 0 }
 
 func (m automaticMemory) takesWholeHost() bool { return m.budget == 0 && !m.isFixed() }
@@ -70,8 +70,8 @@ func (m automaticMemory) footprint(total model.Bytes) model.Bytes {
 	return cmp.Or(m.budget, total-m.system)
 }
 
-// check fails if the node could not start on a host with total memory, or not load the data that it
-// has in use.
+// check fails if the node could not start on a host with total bytes of memory, or could not load
+// its current data, which take used bytes.
 func (m automaticMemory) check(total, used model.Bytes) error {
 	budget, source := total, "this host has"
 	if m.budget != 0 {

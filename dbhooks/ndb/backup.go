@@ -29,7 +29,7 @@ import (
 // each of them and sends a partRequest. Each answers with one byte once it is ready, and after the
 // backup answers another byte with its part as a tar archive.
 
-// partFile names the directory of the last part that Ferryman asked for, which it may delete.
+// partFile records the directory of the last native backup that Ferryman started and may delete.
 const partFile = "ferryman-backup.json"
 
 type partRequest struct{ Backup, Node uint32 }
@@ -74,7 +74,7 @@ func (d *dataNode) CreateSnapshot(
 	if err := d.runBackup(ctx, job, client, id); err != nil {
 		return none, fmt.Errorf("native backup %d failed: %w", id, err)
 	}
-	// A node that has just started may also have a part, and the backup is useless without it.
+	// A data node that started meanwhile may hold a part of the backup that would not be collected.
 	if now, err := backupNodes(ctx, client); err != nil || !slices.Equal(now, nodes) {
 		return none, cmp.Or(err, fmt.Errorf("the running data nodes changed from %v to %v during the backup", nodes, now))
 	}

@@ -37,14 +37,14 @@ func (s *service) client(addrs ...string) (*mgm.Client, error) {
 	return s.clients[key], nil
 }
 
-// patientClient returns a client for operations, which have more time than Status.
+// patientClient is like client, but has a longer timeout, for use in operations.
 func (s *service) patientClient(addrs ...string) (*mgm.Client, error) {
 	config, err := s.tlsConfig()
 	return &mgm.Client{Addrs: addrs, TLS: config}, err
 }
 
-// clusterStatus returns the view of a management node that has contact with node id, or else of any
-// management node. One that has just started does not see the running nodes yet.
+// clusterStatus returns the cluster status from a management node that has contact with node id, or
+// else from any. A management node that has just started does not see the running nodes yet.
 func (s *service) clusterStatus(ctx context.Context, addrs []string, id int) (mgm.Status, error) {
 	client, err := s.client(addrs...)
 	if err != nil {

@@ -71,7 +71,7 @@ func (s *service) generate(t *model.Topology, parameters map[string]string) (*co
 	if err != nil {
 		return nil, err
 	}
-	// The name of a lost host may vanish from DNS. By default no other node could start then.
+	// A lost host's name may be removed from DNS, which by default keeps all nodes from starting.
 	config.Other = []configini.Section{{Name: "tcp default", Params: configini.Params{"AllowUnresolvedHostnames": "true"}}}
 	if adopted != nil {
 		inherit(config, adopted)
@@ -113,10 +113,10 @@ func addSpareSlots(config *configini.Config, t *model.Topology) {
 	}
 }
 
-// connectionSections makes the newer of two data nodes connect to the older one. The survivor of a
-// group still has the address of the lost host, and cannot restart to learn the new one, but it
-// accepts a connection from any address. NDB takes the port of a connection from the node that it
-// would have chosen as the server, so this works only if both nodes have the same port.
+// connectionSections returns [tcp] sections that make the newer of two data nodes connect to the
+// older one. After a host is replaced, the group's surviving node still has the old address and
+// cannot restart to learn the new one, but it accepts connections from any address. This needs
+// equal ports on both nodes, because NDB uses the port of the node that is the server by default.
 func connectionSections(t *model.Topology, existing []configini.Section) (sections []configini.Section) {
 	data := t.OfRole(RoleData)
 	for i, a := range data {
@@ -234,8 +234,8 @@ func continueHeartbeatOrder(config, adopted *configini.Config) {
 	}
 }
 
-// hasNodeAt reports whether a served configuration has a node at an address. Of a data node it
-// shows only the host.
+// hasNodeAt reports whether config has node id at address. For a data node only the host is
+// compared, because config does not show its port.
 func hasNodeAt(config mgm.Config, id int, address string) bool {
 	host, port := splitAddress(address)
 	node, ok := config.Nodes[id]

@@ -98,7 +98,7 @@ func (d *dataNode) Status(ctx context.Context) (model.Instance, error) {
 	return in, nil
 }
 
-// describe adds what a management node says of the running data node.
+// describe adds the running data node's state, as a management node reports it, to in.
 func (d *dataNode) describe(in *model.Instance, v snapshot, status mgm.Status) {
 	id := in.Membership.ID
 	node, _ := status.Node(id)
@@ -182,8 +182,8 @@ func (d *dataNode) Tend(ctx context.Context) error {
 	return err
 }
 
-// Command never passes --initial. A data node without files copies the data from its group anyway,
-// and one with files keeps them.
+// Command implements dbhooks.Engine. It never passes --initial, which would erase the node's files.
+// A data node without files copies the data from its group anyway.
 func (d *dataNode) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	v, err := d.startSnapshot()
 	if err != nil {
@@ -224,7 +224,7 @@ func (d *dataNode) configure(ctx context.Context, args model.Args) (model.Result
 	}
 	own := model.ParametersOf(args.Parameters, RoleData)
 	next := settings{Parameters: args.Parameters, Initial: v.stored.Initial}
-	// Parameters that have worked are not checked again, so that no check can keep a node down.
+	// Check only new or changed parameters, so that a check cannot block a start that used to work.
 	if v.launch.ID == 0 || !maps.Equal(own, model.ParametersOf(v.stored.Parameters, RoleData)) {
 		if err := cmp.Or(d.checkMemory(v, own), d.checkRedoLog(v, own)); err != nil && !v.running() {
 			return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
@@ -239,8 +239,8 @@ func (d *dataNode) configure(ctx context.Context, args model.Args) (model.Result
 	}
 	restart, err := d.differsFromServed(ctx, v)
 	if err == nil && !restart && v.launch.Version == "" {
-		// An adopted process has proved to run these parameters. Without this record they would
-		// count as changed, and its next start could demand an initial restart.
+		// The adopted process is now known to run these parameters, so record them. Otherwise they
+		// would count as changed, and the next start could demand an initial restart.
 		v.launch.settings = next
 		err = d.writeRecord(launchFile, v.launch)
 	}

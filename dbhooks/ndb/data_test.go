@@ -114,7 +114,7 @@ func TestReplacedManagementNodeDoesNotBlockItsStop(t *testing.T) {
 	}
 }
 
-func TestStopLeavesAReplacementAlone(t *testing.T) {
+func TestStopRefusesNodeIDThatMovedToAnotherHost(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
 	c.server.Update(func(s *fake.State) { s.Hostnames[1] = "192.0.2.7" })
@@ -150,7 +150,7 @@ func TestDataStatus(t *testing.T) {
 	}
 }
 
-func TestClosedPathIsReported(t *testing.T) {
+func TestUnreachablePeerDataNodeIsReported(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -236,7 +236,7 @@ func TestAdoptedNodeKeepsItsFiles(t *testing.T) {
 	}
 }
 
-func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
+func TestEmptyDataNodeStartsOnlyIfAPeerHasTheData(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
 	c.running = false
@@ -274,7 +274,7 @@ func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
 	}
 }
 
-func TestComputingCountsAsProgress(t *testing.T) {
+func TestCPUUseCountsAsStartProgress(t *testing.T) {
 	t.Parallel()
 	var m startMeter
 	var now time.Time
@@ -347,7 +347,7 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 const fakeNDBConfig = `#!/bin/sh
 echo '<configvariables><section name="NDBD"><param name="FragmentLogFileSize" initial="true"/></section></configvariables>'`
 
-func TestInitialRestartNeedsRoomForACopy(t *testing.T) {
+func TestInitialRestartNeedsDiskSpaceForACopy(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
 	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
@@ -390,7 +390,7 @@ func TestPreflight(t *testing.T) {
 	}
 }
 
-func TestDataNodeStopsBesideItsWave(t *testing.T) {
+func TestDataNodesOfDifferentGroupsMayRestartTogether(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		wave    []int

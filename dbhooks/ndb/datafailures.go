@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// failuresFile exists from the restart of a data node that has failed until it is seen STARTED.
+	// failuresFile records a data node's failed starts, until the node is seen STARTED.
 	failuresFile = "ferryman-failures.json"
 	// persistentFailures is the number of equal failures after which a plain restart will not help.
 	persistentFailures = 3
@@ -46,7 +46,7 @@ func (d *dataNode) failures(v snapshot, id int) (f failures) {
 	}
 }
 
-// recordFailure is called before a start. A full disk must not prevent the attempt.
+// recordFailure saves the last failure. It ignores errors, so that a full disk blocks no start.
 func (d *dataNode) recordFailure(v snapshot) {
 	if f := d.failures(v, v.self.ID); f.Count > 0 {
 		_ = d.writeRecord(failuresFile, f)
@@ -63,7 +63,7 @@ func (f failures) suggestsDamage() bool {
 // warnings describes a persistent failure and the risk that it causes. copying is set if the node's
 // files have been replaced since the failure.
 func (f failures) warnings(v snapshot, copying bool) []string {
-	// Such a node restarts and then waits, while the failures that it causes elsewhere are in view.
+	// Warn at once: such a node restarts and waits, and only its peers' failures would be visible.
 	if f.Files && v.running() && !copying {
 		return []string{"the data node's last start failed because of its files: " + f.Text + "; if its node group " +
 			"is down, see \"A whole node group is down\" in docs/ndb/failures.md"}

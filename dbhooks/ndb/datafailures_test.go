@@ -25,7 +25,7 @@ func (c *fakeCluster) failStart(home string, code int, status string) model.Inst
 	return c.status()
 }
 
-func TestRepairFollowsTheClassOfARepeatedFailure(t *testing.T) {
+func TestRepeatedStartFailureIsHandledByErrorType(t *testing.T) {
 	t.Parallel()
 	const temporary, permanent = "Temporary error, restart node", "Permanent error, external action needed"
 	for _, tc := range []struct {

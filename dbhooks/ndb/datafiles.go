@@ -19,8 +19,8 @@ import (
 	"ferryman/model"
 )
 
-// copyingFile exists from the moment at which a data node is empty beside a started peer until that
-// node has been seen STARTED. Its files are worthless until then.
+// copyingFile marks a data node that started empty and is copying the data from its group. The
+// node's files are incomplete until it is seen STARTED, which removes the mark.
 const copyingFile = "ferryman-copying"
 
 // fileSystemParent returns the directory that contains ndb_ID_fs.
@@ -54,19 +54,19 @@ func (d *dataNode) idOnDisk() int {
 	return id
 }
 
-// hasData reports whether the node's file system has the file from which NDB begins a recovery.
+// hasData reports whether the node has a sysfile, from which NDB begins a recovery.
 func (d *dataNode) hasData(v snapshot, id int) bool {
 	return slices.ContainsFunc(d.sysfiles(v, id), exists)
 }
 
-// sysfiles returns both copies of that file, which every global checkpoint rewrites.
+// sysfiles returns the paths of both copies of NDB's sysfile, which global checkpoints rewrite.
 func (d *dataNode) sysfiles(v snapshot, id int) []string {
 	dir := d.fileSystem(v, id)
 	return []string{dir + "/D1/DBDIH/P0.sysfile", dir + "/D2/DBDIH/P0.sysfile"}
 }
 
-// prepareFiles refuses a start that could create an empty database in place of a lost one, or that
-// would fail on a full disk. While its group is down, a node tries even there.
+// prepareFiles refuses a start that could create an empty database in place of a lost one. It also
+// refuses a start on a full disk, unless no other node of the group is running.
 func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 	id := v.self.ID
 	if why := whyFull(diskOf(d.fileSystemParent(v))); why != "" && d.requirePeer(ctx, v, mgm.Started) == nil {
@@ -79,8 +79,8 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 	if !empty || !v.topology.Created || !v.topology.GroupExists(v.self.Group) {
 		return nil
 	}
-	// After an outage the peer waits for this node, whose missing files may be the newer ones. An
-	// empty node would end that wait, which is safe only if it was copying from that group.
+	// After an outage, a starting peer waits for this node, whose lost files may have been newer.
+	// Starting empty would end that wait, which is safe only if this node had an unfinished copy.
 	states := []mgm.State{mgm.Started}
 	if exists(d.path(copyingFile)) {
 		states = append(states, mgm.Starting)
@@ -139,8 +139,8 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 	return ""
 }
 
-// mayTryNewFiles reports whether files that are only suspect may be replaced: no earlier ones are
-// preserved, so that it happens once, and the disk has room for both.
+// mayTryNewFiles reports whether files that may be damaged can be replaced. That needs disk space
+// for the old and the new files, and is tried only once: no files may be preserved yet.
 func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	return len(d.preserved(v, id)) == 0 && d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, id)), own) == nil
@@ -155,7 +155,7 @@ func (d *dataNode) checkRoomToReplace(v snapshot, size model.Bytes, own configin
 
 // checkFreeSpace fails unless dir has the space for files that replace preserved ones.
 func checkFreeSpace(dir string, need model.Bytes) error {
-	// need is rounded, because the message may become part of the status.
+	// Round need, so that the message, which may appear in the status, does not keep changing.
 	if disk := diskOf(dir); disk != nil && disk.Free < need {
 		return fmt.Errorf("the old files are preserved, so %s needs %s of free space but has %s; free some, "+
 			"and see `ferryman set-aside`", dir, (need | (16<<20 - 1) + 1).Human(), disk.Free.Human())

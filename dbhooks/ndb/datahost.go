@@ -56,7 +56,7 @@ var memoryParameters = map[string]model.Bytes{
 	"IndexMemory": 0, "TransactionMemory": 0, "TotalSendBufferMemory": 0,
 }
 
-// baseMemory is the least that a data node needs besides them.
+// baseMemory is the minimum that a data node needs in addition to memoryParameters.
 const baseMemory model.Bytes = 128 << 20
 
 // sizeParameter returns fallback for a missing value. The management node reports an invalid one.
@@ -110,7 +110,7 @@ func (d *dataNode) checkDirectories(v snapshot, own configini.Params) error {
 	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	for _, name := range []string{"FileSystemPath", "BackupDataDir"} {
 		dir, set := own.Get(name)
-		// The agent's sandbox can hide a directory that an adopted node uses.
+		// Skip an unchanged directory: it may exist but be hidden by the agent's systemd sandbox.
 		if old, _ := launched.Get(name); !set || dir == old {
 			continue
 		}

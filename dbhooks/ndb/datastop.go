@@ -89,8 +89,8 @@ func (d *dataNode) Stop(ctx context.Context) error {
 	return d.awaitExit(ctx)
 }
 
-// Shutdown is for a stop that cannot be refused, as when the host shuts down. A graceful stop is
-// never worse than the signal that follows.
+// Shutdown stops the data node without safety checks, as when the host shuts down. It tries a
+// graceful stop first, which is never worse than the signal that the node would get otherwise.
 func (d *dataNode) Shutdown(ctx context.Context) error {
 	v, err := d.snapshot()
 	if err != nil || !v.running() {
@@ -108,8 +108,8 @@ func (d *dataNode) Shutdown(ctx context.Context) error {
 
 var errMoved = errors.New("this data node's node ID has been reassigned to another host")
 
-// contact returns a client of the management node that knows most about data node id, and its view
-// of that node. It fails with errMoved unless a stop of that ID would reach this host.
+// contact returns a client of the management node that best knows data node id, and the node's
+// state. It fails with errMoved if the ID belongs to another host, which a stop would then hit.
 func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client, mgm.Node, error) {
 	status, err := d.clusterStatus(ctx, d.managementAddrs(v), id)
 	if err != nil {
@@ -164,9 +164,9 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 	return blocked(why)
 }
 
-// checkManagementNodes fails if a data node is connected to another process than the topology's
-// management node of that ID, as after the return of a replaced host. The data nodes would name the
-// same arbitrator but ask different ones, and the survivor of a stop would lose the arbitration.
+// checkManagementNodes fails if a data node is connected to an outdated ndb_mgmd with the ID of a
+// current one, as when a replaced host returns. The data nodes would then ask different arbitrators
+// under one ID, and the node that remains after a stop would lose the arbitration.
 func (d *dataNode) checkManagementNodes(ctx context.Context, v snapshot, transporters []row) error {
 	links := connectedLinks(transporters)
 	for _, p := range v.topology.OfRole(RoleManagement) {

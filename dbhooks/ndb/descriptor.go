@@ -75,7 +75,7 @@ func (p product) descriptor() engine.Descriptor {
 
 func (p product) roles() []model.RoleTraits {
 	roles := []model.RoleTraits{
-		// With three management nodes, the survivors of a lost one would have to stop together.
+		// At most two: with three, replacing a lost one would require stopping the others together.
 		{Name: RoleManagement, FirstID: 49, LastID: 50, Arbitrates: true},
 		{Name: RoleData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
 		{Name: RoleSQL, FirstID: firstSQLID, LastID: lastSQLID, Optional: true, Clients: true, NoDowngrade: true},

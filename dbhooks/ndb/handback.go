@@ -14,7 +14,7 @@ import (
 	"ferryman/internal/engines/handback"
 )
 
-// The files with which a node runs after a hand-back.
+// The files that a node uses after a hand-back, that is, once Ferryman no longer manages it.
 const (
 	standaloneOptions = "standalone.cnf"
 	standaloneClient  = "standalone-client.cnf"
@@ -22,8 +22,8 @@ const (
 	standaloneREST    = "standalone-rest.json"
 )
 
-// planStart gives the unit the command with which Ferryman would start the node. p.Start stays nil
-// for a spare, and for an adopted process, which its unit can start as it did before.
+// planStart sets p.Start to the command with which Ferryman would start the node. It stays nil for
+// an unused service, and for an adopted process, whose unit still has its original command.
 func (s *service) planStart(ctx context.Context, p *handback.Plan, e dbhooks.Engine) (snapshot, error) {
 	v, err := s.snapshot()
 	switch {
@@ -108,7 +108,7 @@ func (s *sqlNode) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 		return err
 	}
 	s.planOptions(p, s.options(v.stored.Parameters))
-	// The purge deletes password_file, which may be the only copy of a generated password.
+	// Save the password: it may exist only in password_file, which purging Ferryman deletes.
 	p.Write(s.path(standaloneClient), fmt.Appendf(nil, "[client]\nuser=%s\npassword=%s\nsocket=%s\n",
 		quoteOption(s.username()), quoteOption(s.cfg.CurrentPassword()), quoteOption(s.socket())),
 		0o600, "the password of the account "+s.username())

@@ -23,8 +23,8 @@ const (
 	maxLogRead = 1 << 20
 )
 
-// missedHeartbeat captures the unresponsive node in one of its two groups. A data node's report
-// begins with that node, and a management node's own report ends with it.
+// missedHeartbeat matches a warning in the cluster log. The unresponsive node is the first submatch
+// in a data node's report, and the second in a management node's own report.
 var missedHeartbeat = regexp.MustCompile(`Node (\d+) missed heartbeat \d+(?: from node (\d+))?`)
 
 // heartbeatWatch follows a cluster log.

@@ -32,7 +32,7 @@ func hostMemory() (total, available model.Bytes) {
 	return total, available
 }
 
-// inContainer reports whether the root control group limits the memory, in the way that RonDB sees.
+// inContainer reports whether the root cgroup has a memory limit that RonDB would detect.
 func inContainer() bool { return readNumber("/sys/fs/cgroup/memory.max") != 0 }
 
 // residentMemory returns the physical memory that a process uses, or 0 if it is unknown.

@@ -26,7 +26,7 @@ func (*managementNode) LastError(output string) string {
 // LastError returns the error for which mysqld has aborted its latest start, or "".
 func (*sqlNode) LastError(output string) (fatal string) {
 	const starting, aborting = "010116", "010119"
-	// These report a missing errmsg.sys, and that the data dictionary has failed for another error.
+	// Skip errors that hide the cause: a missing errmsg.sys, and generic data dictionary failures.
 	vague := []string{"010338", "010020", "010334"}
 	var last string
 	for _, line := range mysqldLine.FindAllStringSubmatch(output, -1) {

@@ -92,7 +92,7 @@ func (l loader) run(ctx context.Context, out output, name string, args ...string
 // unreadable matches the errors of ndb_restore that blame the backup's files.
 var unreadable = regexp.MustCompile(`(?i)failed to (open|read|load content|validate)|error (occurred while )?(reading|validating)`)
 
-// hostFault matches the causes of those errors that say nothing about the backup.
+// hostFault matches causes of a read error that lie with the host, not with the backup.
 var hostFault = regexp.MustCompile(`Too many open files|Cannot allocate memory|Input/output error`)
 
 // load creates the tables of a backup and inserts the rows. Indexes and foreign keys come last,
@@ -109,7 +109,7 @@ func (l loader) load(ctx context.Context, b backupFiles, check func(context.Cont
 	}
 	do("creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
 	for i, p := range b.parts {
-		// Otherwise an SQL node logs the rows of those tables that a client happens to open.
+		// Without --no-binlog, SQL nodes would log the rows of any table that a client has opened.
 		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data", "--no-binlog")
 	}
 	do("building the indexes", b.parts[0], "--rebuild-indexes")
@@ -137,7 +137,7 @@ func (l loader) restore(ctx context.Context, task string, p backupPart, args ...
 			}
 		}
 	})
-	// That table describes the SQL nodes of the backup's time, not the present ones.
+	// Skip the table of SQL objects: it describes the SQL nodes at the time of the backup.
 	args = append(args, "--exclude-tables=mysql."+sqlobjects.TableName)
 	args = append(args, fmt.Sprint("--nodeid=", p.node), fmt.Sprint("--backupid=", p.backup), "--backup-path="+p.dir)
 	if err := l.run(ctx, &child.Tail{}, "ndb_restore", args...); err != nil {

@@ -159,7 +159,7 @@ func (m *managementNode) ownID(config mgm.Config) int {
 }
 
 // managementBlockers returns why management node id must keep running. It may be the arbitrator,
-// and it sends a starting data node its last order.
+// and a starting data node needs a final command from it.
 func managementBlockers(status mgm.Status, id int) (reasons []string) {
 	data := status.OfType(mgm.Data)
 	if !slices.ContainsFunc(data, func(n mgm.Node) bool { return n.State == mgm.Started }) {
@@ -201,7 +201,7 @@ func (m *managementNode) compare(in *model.Instance, v snapshot, served mgm.Conf
 	switch why := m.whyReload(v, served, want, text); {
 	case why == "":
 	case exists(m.path(configFile)) && checkManagementConnected(status, served) != nil:
-		// The reload would fail until the other one is back.
+		// A reload fails while a management node is disconnected, so request none for now.
 		in.Membership.Generation = 0
 	default:
 		needs(model.NeedsConfigure, why)
@@ -282,9 +282,9 @@ func (m *managementNode) Command(ctx context.Context, home string) (dbhooks.Comm
 	return m.command(ctx, v, home, append(args, source...)...)
 }
 
-// prepareSource returns the arguments that say where ndb_mgmd gets its configuration. It prefers
-// the cache, then another management node, because ndb_mgmd exits if the two disagree, and a file
-// takes effect only once all management nodes are running.
+// prepareSource returns the arguments that say where ndb_mgmd gets its configuration: from its
+// cache if possible, else from another management node, else from a file. ndb_mgmd exits if it
+// disagrees with its peer, and a file takes effect only once all management nodes are running.
 func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]string, error) {
 	if len(m.cachedFiles()) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) &&
 		!m.mustDiscardCache(v) {
@@ -325,7 +325,7 @@ func (m *managementNode) cachedFiles() []string {
 	return files
 }
 
-// clearCache preserves nothing, because the configuration can be generated or fetched again.
+// clearCache deletes ndb_mgmd's configuration cache, which can be generated or fetched again.
 func (m *managementNode) clearCache() error {
 	for _, file := range m.cachedFiles() {
 		if err := os.Remove(file); err != nil {
@@ -335,8 +335,8 @@ func (m *managementNode) clearCache() error {
 	return nil
 }
 
-// rebuild discards the cache, unless the server could then not start: a new configuration needs all
-// management nodes, so of several, another must be serving the present one.
+// rebuild deletes the configuration cache. If there are other management nodes, one of them must be
+// serving the configuration, because loading a new one requires all of them to be running.
 func (m *managementNode) rebuild(ctx context.Context) error {
 	v, err := m.stoppedSnapshot()
 	if err != nil {
@@ -397,8 +397,8 @@ func (m *managementNode) Do(ctx context.Context, op model.Op, args model.Args) (
 	case model.OpConfigure:
 		return m.configure(ctx, args)
 	case model.OpVerify:
-		// A server that was down during configure has started from its cache. It must serve the
-		// parameters before the data nodes restart.
+		// Configure again: a server that was down during configure has started from its old cache,
+		// and must serve the new parameters before the data nodes restart.
 		_, err := m.configure(ctx, args)
 		return model.Result{}, err
 	case model.OpPreflight:

@@ -16,7 +16,7 @@ import (
 	"ferryman/model"
 )
 
-// A hung ndb_mgmd is reported as upkeep that stops the server. Repair then starts it again.
+// Status reports a hung ndb_mgmd with an upkeep task that kills it. The planner then restarts it.
 
 // hungAfter is how long ndb_mgmd may fail to respond before it counts as hung.
 const hungAfter = time.Minute
@@ -32,7 +32,7 @@ type hangWatch struct {
 	since    time.Time // the first failure
 	cpu      time.Duration
 	computed time.Time // when cpu last changed
-	// verdict is the last result of checkKill, if judged is set. Status has no time for that check.
+	// verdict is checkKill's last result, valid if judged is set. The check is too slow for Status.
 	verdict error
 	judged  bool
 }
@@ -70,7 +70,7 @@ func (m *managementNode) isManaged(v snapshot) bool {
 	return v.self.ID != 0 && v.launch.ID != 0 && v.running() && (m.isOwn(v.process.args) || m.inUnit(v.process.PID))
 }
 
-// describeHang adds to the status of a server that has not responded whether it is to be killed.
+// describeHang adds killTask to an unresponsive server's status, or the reason not to kill it.
 func (m *managementNode) describeHang(in *model.Instance, v snapshot) {
 	m.hang.recordFailure(v.process.PID, time.Now())
 	m.hang.mu.Lock()
@@ -137,7 +137,7 @@ func (m *managementNode) killIfHung(ctx context.Context, task *model.Upkeep) (mo
 	} else if err != nil {
 		return model.Result{}, blocked(err.Error())
 	}
-	// It has nothing to save, and would not react to another signal.
+	// Use SIGKILL: ndb_mgmd has nothing to save, and a hung one would ignore other signals.
 	if err := syscall.Kill(v.process.PID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return model.Result{}, fmt.Errorf("cannot kill the hung ndb_mgmd (process %d): %w", v.process.PID, err)
 	}
@@ -149,8 +149,8 @@ func acceptsConnections(ctx context.Context, address string) bool {
 	return err == nil && conn.Close() == nil
 }
 
-// hasSubstitute reports whether another management node can arbitrate for the data nodes. While
-// this one is still connected, all of them must be started, so that no arbitration is under way.
+// hasSubstitute reports whether another management node can take over as arbitrator. While this one
+// is still connected, all data nodes must be started, so that no arbitration is in progress.
 func (m *managementNode) hasSubstitute(ctx context.Context, v snapshot) bool {
 	return slices.ContainsFunc(v.topology.OfRole(RoleManagement), func(other model.Placement) bool {
 		client, err := m.patientClient(other.Address)

@@ -13,9 +13,10 @@ import (
 	"ferryman/model"
 )
 
-// ndb_mgmd can reconnect to the loser of an arbitration just before that node exits. It then waits
-// for the end of a failure handling that is already over, and ignores the restarted node until the
-// next failure. It cannot arbitrate for that node meanwhile. Only its own restart helps.
+// This file works around a fault of ndb_mgmd. If it reconnects to a data node that has lost an
+// arbitration and is about to exit, it waits for a failure handling that is already over. Until the
+// next failure, it then ignores the restarted node and cannot arbitrate for it. Only restarting
+// ndb_mgmd helps.
 
 // linkCheckEvery is much longer than ndb_mgmd needs to connect to a data node.
 const linkCheckEvery = 10 * time.Second
@@ -30,8 +31,8 @@ type linkWatch struct {
 	checked   time.Time
 	pid, node int
 	confirmed bool // by two checks in a row
-	// met has the ID of the process that last had contact with a node. The data nodes do not accept
-	// a new management node until they have restarted, which is not this fault.
+	// met maps a data node to the PID of the last ndb_mgmd that had contact with it. A new ndb_mgmd
+	// without contact is not faulty: data nodes accept it only after they have restarted.
 	met map[int]int
 }
 
@@ -41,7 +42,7 @@ func (w *linkWatch) hasMet(node, pid int) bool {
 	return w.met[node] == pid
 }
 
-// judgeLinks repeats findIgnoredNode when that is due.
+// judgeLinks runs findIgnoredNode at most once per linkCheckEvery, and records the result.
 func (m *managementNode) judgeLinks(ctx context.Context, v snapshot) {
 	w := &m.links
 	if time.Since(w.checked) < linkCheckEvery { // only Tend uses checked
@@ -110,7 +111,7 @@ func (m *managementNode) stopToReconnect(ctx context.Context) (model.Result, err
 	if node == 0 {
 		return model.Result{}, ctx.Err()
 	}
-	// That check takes a moment, so the states are read again.
+	// findIgnoredNode takes a moment, so check the blockers again just before the stop.
 	in, err := m.Status(ctx)
 	if err = errors.Join(err, blocked(in.Blockers...)); err != nil {
 		return model.Result{}, err

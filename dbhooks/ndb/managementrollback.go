@@ -8,11 +8,11 @@ import (
 	"ferryman/dbhooks/ndb/internal/configini"
 )
 
-// A management node's parameters are distributed before it restarts with them. If it then cannot
-// start, no reload can take them back, because a reload needs every management node.
+// New parameters of a management node are distributed before it restarts with them. If it then
+// fails to start, a reload cannot roll them back, because a reload needs all management nodes.
 
-// cachesWithdrawnParameters reports whether the stopped node would find parameters of its own in
-// its cache that are no longer desired.
+// cachesWithdrawnParameters reports whether the stopped management node's cache holds parameters
+// for this node that differ from the desired ones, as after a rollback.
 func (m *managementNode) cachesWithdrawnParameters(v snapshot) bool {
 	if v.running() || v.self.ID == 0 || len(m.cachedFiles()) == 0 {
 		return false
@@ -29,14 +29,14 @@ func (m *managementNode) cachesWithdrawnParameters(v snapshot) bool {
 	})
 }
 
-// mustDiscardCache reports whether the node can do without a cache that has withdrawn parameters.
-// One of several cannot: it would exit when it finds that the others have another configuration.
+// mustDiscardCache reports whether the cache has outdated parameters and this is the only
+// management node. With a peer, the node would exit on finding that their configurations differ.
 func (m *managementNode) mustDiscardCache(v snapshot) bool {
 	return len(v.managementAddrs()) == 1 && m.cachesWithdrawnParameters(v)
 }
 
-// cacheWarnings names the repair for one of several management nodes. Ferryman leaves it to the
-// operator, because the cluster has no management node in the meantime.
+// cacheWarnings tells the operator how to clear outdated caches on several management nodes.
+// Ferryman does not do that itself, because all management nodes must be stopped for it.
 func (m *managementNode) cacheWarnings(v snapshot) []string {
 	if len(v.managementAddrs()) == 1 || !m.cachesWithdrawnParameters(v) {
 		return nil

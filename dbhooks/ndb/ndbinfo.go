@@ -19,8 +19,8 @@ const selectTimeout = 30 * time.Second
 // row is a row of an ndbinfo table, by column name.
 type row = sqlrow.Row
 
-// selectAll returns the rows of each table. It reads all in one run, because connecting is slow.
-// The last table must not be empty.
+// selectAll returns the rows of each named ndbinfo table. It runs ndbinfo_select_all only once,
+// because connecting is slow. It fails if the last table is empty.
 func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([][]row, error) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
@@ -102,7 +102,7 @@ func missingArbitrator(membership []row) string {
 // disagreement examines ndbinfo.membership for signs that the started data nodes do not form one
 // cluster with one president and one arbitrator.
 func disagreement(membership []row, status mgm.Status) string {
-	// A node's neighbors vouch for it, in case ndbinfo_select_all had not connected to it yet.
+	// Also count each row's neighbors as members: a node not yet connected to the tool has no row.
 	members := map[int]bool{}
 	for _, r := range membership {
 		for _, column := range []string{"president", "arbitrator"} {

@@ -63,9 +63,9 @@ func describeNodes(nodes []model.Placement) string {
 	return strings.Join(names, ", ")
 }
 
-// describePartialStart names the remedy for a node that waits for absent ones. A node that has
-// started without them must restart once they are back, because its angel process would keep the
-// option.
+// describePartialStart suggests `ferryman partial-start` for a node that waits for absent nodes. It
+// also requests a restart of a node that started without them, once they are back, because its
+// supervising "angel" process would reuse --nowait-nodes.
 func describePartialStart(in *model.Instance, v snapshot, status mgm.Status) {
 	if absent, err := awaitedNodes(v, status); err == nil && time.Since(v.launch.At) > partialStartAdviceAfter {
 		in.Warnings = append(in.Warnings, "the start is waiting for "+describeNodes(absent)+"; bring that back, or "+

@@ -16,9 +16,9 @@ import (
 	"ferryman/model"
 )
 
-// Each connection in an SQL node's pool needs a node ID. The first has that of the SQL node, from
-// the lowest block of the role's IDs. Each further connection has the same place in another block,
-// counted from the top, so that no ID changes with the size of the pool.
+// Each connection in an SQL node's pool needs a node ID. The role's IDs form blocks of slotBlock.
+// The first connection uses the SQL node's own ID, in the lowest block. Each further one uses the
+// same offset in another block, from the highest down, so that resizing a pool changes no ID.
 
 const (
 	poolParameter = "ndb-cluster-connection-pool"
@@ -51,8 +51,8 @@ func poolID(id, n int) int {
 	return lastSQLID + 1 - n*slotBlock + id - firstSQLID
 }
 
-// poolIDs returns the node IDs of the pool of SQL node id, if the parameters set one up. A node
-// beyond the first block gets one connection: it can be added while a rollout removes the pools.
+// poolIDs returns the node IDs of SQL node id's connection pool, if one is configured. A node
+// beyond the first block, which can be added while a rollout removes the pools, gets only one.
 func (s settings) poolIDs(id int) (ids []int) {
 	for n := 0; n < s.poolSize() && (n == 0 || id < firstSQLID+slotBlock); n++ {
 		ids = append(ids, poolID(id, n))
@@ -115,8 +115,8 @@ func addPoolSlots(config *configini.Config, t *model.Topology, size int) {
 	}
 }
 
-// recordUsedPool keeps the slots that are in use from ever leaving the configuration. The SQL nodes
-// get a smaller pool last, and a data node that restarted before them would refuse its connections.
+// recordUsedPool records the largest pool in use, so that its API slots stay in config.ini. SQL
+// nodes shrink their pools last, and a data node restarted without the slots would refuse them.
 func (m *managementNode) recordUsedPool(ctx context.Context, v snapshot, client *mgm.Client) error {
 	if v.topology.Adopted {
 		return nil
@@ -151,7 +151,8 @@ func (s *sqlNode) nodeIDArgs(ctx context.Context, v snapshot, home string) ([]st
 		return []string{"--ndb-nodeid=" + own, fmt.Sprintf("--%s=%d", poolParameter, len(ids)),
 			"--" + poolParameter + "-nodeids=" + strings.Join(ids, ",")}, nil
 	}
-	// mysqld refuses any --ndb-nodeid but the first of its pool, and reports any one as its own.
+	// With a pool, --ndb-nodeid must be the pool's first ID, but the ID that mysqld reported as its
+	// own can be any of them.
 	pool, err := s.ownPoolIDs(ctx, home)
 	if slices.Contains(pool, own) {
 		own = pool[0]

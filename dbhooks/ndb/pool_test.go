@@ -18,7 +18,7 @@ func (c *fakeCluster) connect(id int) {
 	})
 }
 
-func TestPoolSlots(t *testing.T) {
+func TestConfigDeclaresAPISlotsForConnectionPools(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 49)
 	m := c.engine.(*managementNode)

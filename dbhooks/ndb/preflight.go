@@ -109,8 +109,8 @@ func (s *service) catalog(ctx context.Context, home string) (*catalog.Catalog, e
 	return catalog.Load(ctx, program)
 }
 
-// checkParameters is checkConfig for parameters other than the stored ones. Those have worked, and
-// no check may keep a management node from starting with them.
+// checkParameters runs checkConfig unless the parameters equal the stored ones. The stored ones
+// have worked before, so a check must not keep the management node from starting with them.
 func (m *managementNode) checkParameters(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
 	if exists(m.path(configFile)) && maps.Equal(parameters, v.stored.Parameters) {
 		return nil

@@ -38,7 +38,7 @@ type launch struct {
 	ID      int       `json:"id"`
 	Home    string    `json:"home,omitempty"`
 	Version string    `json:"version,omitempty"` // empty for an adopted process
-	// Peers is as in snapshot.peers, but lacks nodes of which the process may not know.
+	// Peers holds the management and data nodes' addresses that the process is known to have.
 	Peers map[int]string `json:"peers,omitempty"`
 	// Nodes lists every node ID in the process's configuration.
 	Nodes []int `json:"nodes,omitempty"`
@@ -46,7 +46,7 @@ type launch struct {
 	FileSystem string `json:"fileSystem,omitempty"`
 	// Without lists the data nodes that an operator has allowed a data node to start without.
 	Without []int `json:"without,omitempty"`
-	// OOMKills is the result of oomKills at that time.
+	// OOMKills is the kernel's count of out-of-memory kills when the process was started.
 	OOMKills *int `json:"oomKills,omitempty"`
 }
 

@@ -39,8 +39,7 @@ type table struct {
 	fullyReplicated bool
 }
 
-// attemptFile holds an attempt from before a REORGANIZE begins until it is known to have done no
-// harm.
+// attemptFile records a REORGANIZE, from before it begins until it is known to have done no harm.
 const attemptFile = "ferryman-reorganize.json"
 
 type attempt struct {
@@ -151,8 +150,8 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, t table, remaining
 		return blocked(err.Error())
 	}
 	defer conn.Close()
-	// Queries queue behind a statement that waits for a metadata lock. Other clusters that
-	// replicate from this one have node groups of their own.
+	// Keep the lock wait short, because other queries queue behind it. Keep the statement out of
+	// the binary log, because replica clusters have their own node groups.
 	_, err = conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2, sql_log_bin = 0")
 	record := attempt{t.id, "the reorganization of table " + t.name + " was interrupted"}
 	if err == nil {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestLackOfSpace(t *testing.T) {
+func TestReorganizationDetectsLackOfSpace(t *testing.T) {
 	t.Parallel()
 	// The table has 100 bytes in memory and 100 on disk, on each of the nodes 1 and 2.
 	const nodes = "node_id\ttable_memory\ttable_disk\tfree_memory\tfree_undo\ttablespace_used\ttablespace_size\n" +

@@ -52,7 +52,7 @@ func lackOfSpace(nodes []row, fullyReplicated bool) string {
 		if n.Number("table_memory") >= 0 {
 			holders, memory, disk = holders+1, memory+n.Number("table_memory"), disk+n.Number("table_disk")
 		}
-		// The estimate can be too high, but what one node holds fits on the others too.
+		// The estimated use can exceed the size. Whatever one node holds must fit on all nodes.
 		capacity = max(capacity, n.Number("tablespace_size"), n.Number("tablespace_used"))
 	}
 	if holders == 0 {
@@ -67,8 +67,8 @@ func lackOfSpace(nodes []row, fullyReplicated bool) string {
 			return fmt.Sprintf("it needs %s of %s on data node %s, which has %s free; %s", model.Bytes(need).Human(),
 				what, n["node_id"], model.Bytes(max(0, free)).Human(), remedy)
 		}
-		// A row that moves is logged on its old node when it is copied and when it is deleted. As
-		// much again is left for the applications, whose updates fail while the log is full.
+		// A moved row is written to its old node's undo log twice: when copied and when deleted.
+		// Double that for the applications, whose updates fail while the undo log is full.
 		undo, freeDisk := 4*n.Number("table_disk")*moving/sharers, capacity-max(0, n.Number("tablespace_used"))
 		switch receives := n.Number("table_memory") < 0; {
 		case undo > 0 && undo > n.Number("free_undo"):

@@ -16,11 +16,11 @@ import (
 const (
 	miscountAdvice = "NDB counts more replicas of %s than exist, as happens after a failed REORGANIZE PARTITION, so a " +
 		"data node that stops cannot start again; rebuild the table with ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY"
-	// countEvery is how often an SQL node reads the counts, which takes a row for each fragment.
+	// countEvery is how often an SQL node checks the replica counts, at one row per fragment.
 	countEvery = time.Minute
 )
 
-// miscountedReplicas examines ndbinfo.table_fragments.
+// miscountedReplicas returns a warning if ndbinfo.table_fragments shows too many live replicas.
 func miscountedReplicas(fragments []row) string {
 	if len(fragments) == 0 { // NDB has tables of its own
 		return "ndbinfo.table_fragments is empty, so the replica counts cannot be checked"
@@ -33,7 +33,7 @@ func miscountedReplicas(fragments []row) string {
 	return ""
 }
 
-// findMiscountedTable updates the warning about such a table. It keeps it if NDB does not answer.
+// findMiscountedTable updates the warning about wrong replica counts, unless its query fails.
 func (s *sqlNode) findMiscountedTable(ctx context.Context, db *sql.DB) {
 	if time.Since(s.countedAt) < countEvery {
 		return

@@ -147,7 +147,7 @@ func (d *dataNode) BeforeDownload(ctx context.Context, job dbhooks.BackupJob) er
 	if job.Restore == 0 {
 		return nil
 	}
-	// A cluster that was created again can reuse the number of an earlier restore.
+	// Remove the old record: a recreated cluster can reuse the number of an earlier restore.
 	if err := removeIfExists(d.path(loadFile)); err != nil {
 		return err
 	}
@@ -176,7 +176,8 @@ func (l *load) checkCluster(ctx context.Context) error {
 	if why := whyNotEmpty(d); why != "" {
 		return fmt.Errorf("%w: %s", model.ErrInvalid, why)
 	}
-	// An SQL node can hang at its start if ndb_restore has created these tables instead.
+	// The SQL nodes must create their system tables first. If ndb_restore creates them, an SQL node
+	// can hang at its start.
 	if name := d.missingSystemTable(); name != "" && len(l.v.topology.OfRole(RoleSQL)) > 0 {
 		return fmt.Errorf("the SQL nodes have not created the system table %s yet; at least one must be running", name)
 	}
@@ -265,7 +266,7 @@ func (l *load) begin(ctx context.Context) (err error) {
 	return l.enter(loadEntering)
 }
 
-// freeSlot returns the highest API node ID that any host may use. Other clients get the lowest.
+// freeSlot returns the highest free API node ID without a HostName; other clients take the lowest.
 func (l *load) freeSlot(ctx context.Context) (int, error) {
 	config, err := l.client.Config(ctx)
 	if err != nil {
@@ -328,7 +329,7 @@ func (l *load) loadOrUndo(ctx context.Context) error {
 	return l.enter(loadLeaving)
 }
 
-// undo drops the tables of an unfinished load, and returns the dictionary as it was before.
+// undo drops the tables of an unfinished load, and returns the dictionary from before the drop.
 func (l *load) undo(ctx context.Context) (dictionary, error) {
 	d, err := l.dictionary(ctx)
 	if err == nil {

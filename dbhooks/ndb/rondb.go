@@ -80,7 +80,8 @@ func learnsOfMove(v snapshot, p model.Placement) bool {
 	if known, wasActive := v.launch.Peers[p.ID]; wasActive {
 		return portOf(known) == portOf(p.Address)
 	}
-	// The inactive node had the port of one of the others.
+	// The process knows p only as an inactive node, which was given the port of an active data
+	// node. Which one is unknown, so p's port must equal that of all of them.
 	return !slices.ContainsFunc(v.topology.OfRole(RoleData), func(other model.Placement) bool {
 		known, wasActive := v.launch.Peers[other.ID]
 		return wasActive && portOf(known) != portOf(p.Address)
@@ -158,7 +159,7 @@ func (a *activator) sync(ctx context.Context, want *configini.Config, n configin
 	if err != nil || !want.Active(n) {
 		return err
 	}
-	// The running processes may know another host, even if the served one is right.
+	// Always set the host: running nodes may have an old one even if the configuration is right.
 	err = a.change(ctx, n.ID, "HOSTNAME "+n.Host, "hostname", n.Host, fmt.Sprintf("moved data node %d to %s", n.ID, n.Host))
 	if err == nil {
 		err = a.change(ctx, n.ID, "ACTIVATE", "nodeactive", "1", fmt.Sprintf("activated data node %d", n.ID))
@@ -166,7 +167,7 @@ func (a *activator) sync(ctx context.Context, want *configini.Config, n configin
 	if err != nil {
 		return err
 	}
-	// If the other management node's agent was quicker, ndb_mgm has done nothing.
+	// Inform the running nodes directly: ndb_mgm does nothing if another agent was quicker.
 	return a.client.Activate(ctx, n.ID)
 }
 

@@ -221,7 +221,7 @@ NodeId=600
 NodeActive=0
 `
 
-func TestInactiveNodesBlockNoDataNode(t *testing.T) {
+func TestInactiveNodesDoNotBlockDataNodes(t *testing.T) {
 	t.Parallel()
 	c := newHandmadeRonDB(t, 1)
 	if in := c.status(); !in.Healthy || in.Version != "21.04.16" || len(in.Blockers)+len(in.Adoption.Wrong) > 0 {
@@ -233,7 +233,7 @@ func TestInactiveNodesBlockNoDataNode(t *testing.T) {
 	must(t, c.engine.(dbhooks.Stopper).Stop(t.Context()))
 }
 
-func TestInactiveNodesBlockNoManagementNode(t *testing.T) {
+func TestInactiveNodesDoNotBlockManagementNodes(t *testing.T) {
 	t.Parallel()
 	c := newHandmadeRonDB(t, 49)
 	in := c.status()

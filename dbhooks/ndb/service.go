@@ -138,8 +138,8 @@ func (s *service) startSnapshot() (snapshot, error) {
 	return v, err
 }
 
-// managementAddrs returns the addresses of the management nodes, oldest first. Clients use the
-// first that answers, and a new one cannot admit them until the data nodes have restarted.
+// managementAddrs returns the management nodes' addresses, oldest first. Clients use the first that
+// responds, and a new management node cannot admit them until the data nodes have restarted.
 func (v snapshot) managementAddrs() (addrs []string) {
 	all := v.topology.OfRole(RoleManagement)
 	slices.SortStableFunc(all, func(a, b model.Placement) int { return cmp.Compare(a.Since, b.Since) })
@@ -178,7 +178,7 @@ func portOf(address string) int {
 	return port
 }
 
-// diskBlockers objects to a stop on a full disk, because every start writes files.
+// diskBlockers returns a reason not to stop the node if its disk is full: a start writes files.
 func (s *service) diskBlockers() []string {
 	if why := whyFull(s.disk(s.cfg.Dir)); why != "" {
 		return []string{"the " + s.role + " node could not start again: " + why}

@@ -132,7 +132,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	case number != 0, errors.Is(err, fs.ErrPermission):
 		in.Initialised, in.Version = true, v.launch.Version
 		setUnobservable(&in, fmt.Errorf("mysqld refuses the agent's connection as user %s: %w", s.username(), err))
-		// Applications have accounts of their own, so load balancers must keep using the server.
+		// Applications use other accounts, so load balancers must keep using the server.
 		in.Writable = !exists(s.path(drainedFile)) && !exists(s.path(newNodeFile)) && !v.incomplete && s.isConnected(ctx, v)
 		return in, nil
 	case err != nil:
@@ -229,7 +229,7 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 	return nil
 }
 
-// findArbitrator asks the data nodes, because only they know it.
+// findArbitrator reads the arbitrator's ID from ndbinfo, because only the data nodes know it.
 func (s *sqlNode) findArbitrator(ctx context.Context, db *sql.DB) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
@@ -242,8 +242,8 @@ func (s *sqlNode) findArbitrator(ctx context.Context, db *sql.DB) {
 	s.arbitrator = arbitrator
 }
 
-// findFullNode looks for a data node that has no DataMemory left but the part that it keeps for
-// restarts. That does not make a node unhealthy, because the remedy may be a rollout.
+// findFullNode looks for a data node whose DataMemory is used up, except for the reserve for
+// restarts. No node is reported as unhealthy for that, which would block a rollout that fixes it.
 func (s *sqlNode) findFullNode(ctx context.Context, db *sql.DB) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
@@ -293,7 +293,7 @@ func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	// A query fails if it finds no row, or if the server is down or hung.
+	// Errors mean no blocker: either no row matched, or the server is down or hung.
 	var id int
 	if db.QueryRowContext(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Query' AND "+
 		`info REGEXP '^\\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\\s' LIMIT 1`).Scan(&id) == nil {

@@ -23,7 +23,7 @@ func describeAccess(ctx context.Context, db *sql.DB, in *model.Instance, connect
 	case readOnly:
 		in.ReadOnly = cmp.Or(in.ReadOnly, "read_only is ON")
 	}
-	// The health check keeps passing, or the other SQL nodes would be flooded in turn.
+	// Only warn: failing the health check would send the excess clients to the other SQL nodes.
 	if err == nil && connections >= limit {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("all %d connections are in use, so new clients get "+
 			"\"Too many connections\"; raise max_connections or close idle sessions", limit))

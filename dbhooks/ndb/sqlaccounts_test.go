@@ -2,7 +2,7 @@ package ndb
 
 import "testing"
 
-func TestAccountChanges(t *testing.T) {
+func TestUpgradesThatAffectAccountsAreDetected(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		product  product

@@ -69,7 +69,8 @@ func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error
 		return s.finishCopy(false, "super_read_only kept this SQL node from copying the triggers, views, routines, "+
 			"events and local accounts of the others; create those that you use")
 	}
-	// Of several new nodes, the first does not wait for the others. A rebuilt one is the newest.
+	// Wait only for older SQL nodes, so that new nodes do not wait for each other. A node whose
+	// data directory was replaced counts as the newest.
 	rebuilt := len(s.preservedDirs.list(s.dataDir())) > 0
 	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p model.Placement) bool {
 		older := cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
@@ -128,7 +129,7 @@ func (s *sqlNode) copyFrom(ctx context.Context, db *sql.DB, v snapshot, source s
 		notes = append(notes, fmt.Sprintf("this SQL node has the triggers, views, routines, events and local accounts "+
 			"that SQL node %d had at %s; repeat any later changes", source.NodeID, source.At.Format(time.RFC3339)))
 	}
-	// Only the successor of the sole SQL node can be sure that an event runs nowhere else.
+	// Disable the events, which may run elsewhere, unless this node replaces the only SQL node.
 	if source.NodeID != v.self.ID || len(v.topology.OfRole(RoleSQL)) > 1 {
 		if objects, notes, err = s.disableEvents(ctx, db, v, objects, notes); err != nil {
 			return err

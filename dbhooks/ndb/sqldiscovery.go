@@ -19,8 +19,8 @@ type discovery struct {
 	until time.Time // zero unless a search is running
 }
 
-// whyNotReady takes the reason for which the server cannot write, or "", and adds a running search
-// as a further reason. A search that fails does not keep the server from serving.
+// whyNotReady returns why, the caller's reason that the server cannot write, if it is set.
+// Otherwise it gives a reason while mysqld searches for new tables. A failed search is ignored.
 func (d *discovery) whyNotReady(ctx context.Context, db *sql.DB, why string) string {
 	const singleUserError = "Got error 299 "
 	d.mu.Lock()

@@ -21,7 +21,7 @@ const (
 
 // drain takes the server out of load balancing, and waits briefly for its clients to leave.
 func (s *sqlNode) drain(ctx context.Context) (result model.Result, err error) {
-	// Otherwise the server would stay drained for as long as the schema change takes.
+	// A schema change blocks the stop, so check first, or the server would stay drained meanwhile.
 	if err := s.checkSchemaChanges(ctx); err != nil {
 		return result, err
 	}
@@ -36,8 +36,8 @@ func (s *sqlNode) drain(ctx context.Context) (result model.Result, err error) {
 	if err := s.writeFile(drainedFile, nil); err != nil {
 		return result, err
 	}
-	// An absence of clients proves nothing, because their connections may be short. If they have
-	// no other SQL node, however, waiting only lengthens the outage.
+	// Wait for the load balancers even if no client is connected, because connections may be short.
+	// With only one SQL node, however, waiting would just lengthen the outage.
 	if len(v.topology.OfRole(RoleSQL)) > 1 {
 		wait.Sleep(ctx, balancerDelay)
 	}

@@ -19,7 +19,7 @@ import (
 const (
 	// epochDelayLimit is how overdue an epoch must be for commits to count as stalled.
 	epochDelayLimit = 5 * time.Second
-	// minEpochSamples keeps a pause of this host from looking like a stall of the cluster.
+	// minEpochSamples is how many samples must show a stall, in case this host was only suspended.
 	minEpochSamples  = 4
 	epochSampleEvery = 900 * time.Millisecond
 	// epochTimeout is short, because a slow status would make the server look hung.

@@ -23,7 +23,7 @@ const (
 	publishSoon  = 2 * time.Second
 	// shareTimeout limits one round of reading or creating all objects.
 	shareTimeout = 5 * time.Minute
-	// shareWarnAfter outlasts the failures that the restart of another node causes.
+	// shareWarnAfter delays the warning about failures long enough for another node to restart.
 	shareWarnAfter = 3 * time.Minute
 )
 
@@ -68,8 +68,8 @@ func (s *sqlNode) shareObjects(ctx context.Context, db *sql.DB) {
 	s.sharing.err = err
 }
 
-// publishObjects creates the table only once there is something to publish, so that a cluster
-// without local objects is left as it is.
+// publishObjects stores this node's objects in the shared NDB table when that is due. It creates
+// the table only if there are local objects, so that other clusters are left unchanged.
 func (s *sqlNode) publishObjects(ctx context.Context, db *sql.DB, v snapshot) error {
 	sh := &s.sharing
 	entries, err := sqlobjects.List(ctx, db)
@@ -110,7 +110,7 @@ func isEntryOf(e sqlobjects.Entry, p model.Placement) bool {
 	return e.NodeID == p.ID && e.Since == p.Since
 }
 
-// createObjectTable tries seldom, because each attempt holds NDB's global schema lock.
+// createObjectTable creates the shared table. It limits retries, as each takes NDB's schema lock.
 func (s *sqlNode) createObjectTable(ctx context.Context, db *sql.DB, v snapshot) error {
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {

@@ -54,8 +54,7 @@ func serverOptions(parameters map[string]string) map[string]string {
 	return options
 }
 
-// baseArgs returns the arguments of every run of mysqld. The first one must stay first on the
-// command line.
+// baseArgs returns the arguments of every run of mysqld. --defaults-file must come first.
 func baseArgs(options string) []string {
 	args := []string{"--defaults-file=" + options}
 	if os.Geteuid() == 0 {
@@ -123,8 +122,8 @@ func (s *sqlNode) prepareStart(ctx context.Context, v snapshot, home string) err
 	return s.initialize(ctx, home)
 }
 
-// preserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. An
-// adopted server's datadir also holds the agent's files, and its my.cnf may name paths in it.
+// preserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. It
+// refuses an adopted datadir, which also holds the agent's files and may be named in my.cnf.
 func (s *sqlNode) preserveFiles() (model.Result, error) {
 	switch v, err := s.stoppedSnapshot(); {
 	case s.dataDir() == s.cfg.Dir:
@@ -150,8 +149,8 @@ func (s *sqlNode) whyCannotClone(v snapshot) string {
 	return ""
 }
 
-// serverIDFile holds the default server_id. Older data directories have none and keep their ID,
-// because replicas record their positions by it.
+// serverIDFile holds the default server_id. A data directory created without this file keeps its
+// old server_id, because replicas record their positions under that ID.
 const serverIDFile = "ferryman-server-id"
 
 // chooseServerID appends the node ID to a random number, so that the result differs from those of

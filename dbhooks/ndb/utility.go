@@ -24,7 +24,6 @@ func run(ctx context.Context, program string, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-// output collects what a utility prints.
 type output interface {
 	io.Writer
 	fmt.Stringer

@@ -55,7 +55,7 @@ var schemaLimits = []string{
 }
 
 // CheckSnapshot implements dbhooks.Snapshotter. A verification loads the backup into a scratch
-// cluster. A restore need not, because it loses nothing if its own load fails.
+// cluster. A restore skips that, because its target is empty and a failed load loses nothing.
 func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
 	files, err := readBackup(job.Dir)
 	if err != nil || job.Restore != 0 {

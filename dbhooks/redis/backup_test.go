@@ -104,7 +104,8 @@ func TestSnapshotIsReadWhileItIsSaved(t *testing.T) {
 	}
 }
 
-// A canceled save leaves LASTSAVE unchanged, as does one that ends just after the turn of a second.
+// LASTSAVE stays unchanged if a save is canceled, or finishes just after a new second begins. The
+// engine must then save again.
 func TestSaveThatLeavesLastSaveUnchangedIsRepeated(t *testing.T) {
 	t.Parallel()
 	primary, _ := newPair(t)
@@ -130,7 +131,7 @@ func TestSaveThatLeavesLastSaveUnchangedIsRepeated(t *testing.T) {
 	}
 }
 
-func TestSaveBesideADisklessResync(t *testing.T) {
+func TestBackupSaveSucceedsDuringDisklessResync(t *testing.T) {
 	t.Parallel()
 	primary, _ := newPair(t)
 	primary.command("CONFIG SET rdb-key-save-delay 500000")
@@ -189,8 +190,8 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 		if err := primary.CheckSnapshot(timeout(t), job); !errors.Is(err, c.want) {
 			t.Errorf("loading the %s file: got %v, want %v", name, err, c.want)
 		}
-		// Valkey's scan accepts its future versions, and then finds that the checksum no longer
-		// fits.
+		// The foreign file is exempt: Valkey's scan accepts a future RDB version, and reports the
+		// edited header as a checksum error instead.
 		if err := redis.ScanSnapshot(timeout(t), job, server(t), path); !errors.Is(err, c.want) && name != "foreign" {
 			t.Errorf("scanning the %s file: got %v, want %v", name, err, c.want)
 		}

@@ -11,7 +11,8 @@ import (
 	"ferryman/model"
 )
 
-// crash kills the server. It does not ask for the process ID, because Status could write a mark.
+// crash kills the server. The caller passes the PID, because asking Status for it could record the
+// current replication offset on disk.
 func (m *managed) crash(pid int) {
 	m.t.Helper()
 	if pid <= 1 {
@@ -32,8 +33,9 @@ func (m *managed) awaitStatus(ok func(model.Instance) bool) (last model.Instance
 
 func isLoaded(in model.Instance) bool { return in.History != "" }
 
-// The planner switches over from a restarted primary if a replica is beyond the primary's estimated
-// offset. The replica must then be able to verify what the fence reports.
+// After a primary has crashed and restarted, the planner switches over to a replica that is ahead
+// of the primary's estimated offset. The replica must then pass verify at the position that fencing
+// the primary returns.
 func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -73,7 +75,8 @@ func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 			primary.start()
 
 			own, other := primary.awaitStatus(isLoaded), replica.awaitStatus(isLoaded)
-			// Without marks, the offset depends on the version of Redis.
+			// Without the recorded offsets (marks), the primary's offset depends on the version of
+			// Redis.
 			ahead := other.Position > own.Position+uint64(own.Unproven)
 			if ahead == test.replicaLags && !test.noMarks {
 				t.Fatalf("the primary is at %d and about %d bytes more, the replica at %d",

@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestDemotedPrimaryTakesOverAllWrites(t *testing.T) {
+func TestDemotedPrimaryCatchesUpBeforeItIsPromotedAgain(t *testing.T) {
 	t.Parallel()
 	former, promoted := newPair(t)
 	members := dbhooks.ClusterInfo{Members: []string{former.cfg.Address, promoted.cfg.Address}}

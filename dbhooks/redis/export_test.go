@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks/redis/internal/serverlog"
 )
 
-// WaitForReplica is how the writer waits, for the suite's own client.
+// WaitForReplica exports waitForReplica for the conformance suite's client.
 var WaitForReplica = waitForReplica
 
 // AcceptWritesAfterFence finishes a promotion whose instance was fenced by another process after
@@ -52,7 +52,7 @@ var DebianLogFile = serverlog.DebianLogFile
 // SetUnitLogFile makes Command behave as in a unit whose log file is path.
 func SetUnitLogFile(e *Engine, path string) { e.defaultLog = func() string { return path } }
 
-// BeginSave starts the save of a backup whose last look at the server found it idle.
+// BeginSave starts a backup's BGSAVE without first waiting for a save in progress.
 func BeginSave(ctx context.Context, e *Engine) error {
 	db, err := e.server.Dial(ctx)
 	if err != nil {

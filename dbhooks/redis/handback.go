@@ -94,7 +94,7 @@ func (e *Engine) Records() []string {
 	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName}
 }
 
-// checkRoleToKeep refuses a role that must not become permanent.
+// checkRoleToKeep fails if the server's current role is unsafe to keep once Ferryman is gone.
 func (e *Engine) checkRoleToKeep(ctx context.Context, db *local.Conn, in info.Fields, p *handback.Plan) error {
 	const remedy = "; let Ferryman repair the cluster first (see `ferryman status`)"
 	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
@@ -120,8 +120,8 @@ func (e *Engine) checkRoleToKeep(ctx context.Context, db *local.Conn, in info.Fi
 	return nil
 }
 
-// configOfUnit returns the file from which a unit's command takes all its settings, or "" if there
-// is none that can be replaced, or the command runs another program.
+// configOfUnit returns the configuration file of a unit's command. It returns "" if the command
+// runs another program or has settings of its own, or if the file cannot be replaced.
 func configOfUnit(command, program string) string {
 	args := strings.Fields(strings.TrimPrefix(command, "-"))
 	if len(args) < 2 || len(args)%2 != 0 {
@@ -180,7 +180,7 @@ func (e *Engine) standaloneDirectives(in info.Fields, running map[string]string,
 	if host, port, err := net.SplitHostPort(in.Upstream()); err == nil {
 		set("replicaof", host, port)
 	}
-	// A repeated hand-back reads its own result, which must not double the lines.
+	// Remove duplicates, which arise when a repeated hand-back reads the file that it wrote.
 	var lines []conf.Directive
 	for i, d := range all {
 		if !slices.ContainsFunc(all[i+1:], func(later conf.Directive) bool { return later.String() == d.String() }) {

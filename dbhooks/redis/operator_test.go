@@ -98,7 +98,7 @@ func (m *managed) await(ok func(model.Instance) bool) {
 	}
 }
 
-func TestRefusedAgentReportsAServingPrimary(t *testing.T) {
+func TestPrimaryThatRefusesTheAgentIsReportedAsWritable(t *testing.T) {
 	t.Parallel()
 	for _, rule := range []string{"resetpass >other", "off", "-info", "-config", "-@all"} {
 		t.Run(rule, func(t *testing.T) {
@@ -133,7 +133,7 @@ func TestPasswordRotationNeedsNoRestart(t *testing.T) {
 	replica.await(func(in model.Instance) bool { return in.Streaming && in.Unobservable == "" })
 }
 
-func TestCandidateMustAdmitReplicas(t *testing.T) {
+func TestSwitchoverIsBlockedIfCandidateDeniesPSYNC(t *testing.T) {
 	t.Parallel()
 	_, replica := newPair(t)
 	replica.command("ACL SETUSER default -psync")
@@ -243,7 +243,7 @@ func TestStatusAgreesWithAClientAboutWrites(t *testing.T) {
 	}
 }
 
-func TestSwitchoverNeedsACandidateThatServesAsWell(t *testing.T) {
+func TestSwitchoverIsBlockedIfCandidateWouldServeWorse(t *testing.T) {
 	t.Parallel()
 	primary, replica := newPair(t)
 	check := func(what string, e *redis.Engine, want string) {

@@ -21,9 +21,9 @@ import (
 	"ferryman/model"
 )
 
-// Follows docs/redis/getting-started.md, "Rotate the password", exactly,
-// while a client writes: no write fails, and afterwards only the new password is let in, by
-// replicas and after a restart too.
+// The test follows "Rotate the password" in docs/redis/getting-started.md while a client writes. No
+// write may fail. Afterwards only the new password is accepted, also by replicas and after a
+// restart.
 func TestPasswordRotationUnderLoad(t *testing.T) {
 	t.Parallel()
 	program := server(t)
@@ -110,8 +110,8 @@ func TestPasswordRotationUnderLoad(t *testing.T) {
 	})
 }
 
-// Follows the same procedure with the agent's user defined in a file on the host. The agent can log
-// in to a server that restarts during or after the rotation.
+// The test rotates the password of an agent's user that is defined in a file on the host. The agent
+// can log in to a server that restarts during or after the rotation.
 func TestPasswordRotationInUserConfigFiles(t *testing.T) {
 	t.Parallel()
 	program := server(t)

@@ -31,8 +31,9 @@ func (b blind) Status(ctx context.Context) (model.Instance, error) {
 	return in, err
 }
 
-// The other bugs are planted in demodb, which has only one keyspace.
-func TestSuiteFindsABlindEngine(t *testing.T) {
+// The conformance suite must detect an engine that overlooks data in other databases. Other
+// deliberate bugs are tested with demodb, which has only one keyspace.
+func TestSuiteDetectsEngineThatChecksOnlyTheFirstDatabase(t *testing.T) {
 	t.Parallel()
 	server(t)
 	if os.Getenv(plantedVariable) != "" {

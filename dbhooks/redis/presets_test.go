@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-// Checks the default settings of a server.
+// A server gets Ferryman's default settings.
 func TestPresets(t *testing.T) {
 	t.Parallel()
 	program := server(t)

@@ -40,7 +40,7 @@ func limitFiles(t *testing.T, pid int, length uint64) {
 
 // A replica with a full disk keeps replicating, even if it was configured to exit, and reports that
 // it cannot persist.
-func TestAReplicaOutlivesAFullDisk(t *testing.T) {
+func TestReplicaKeepsRunningOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(ignoringSIGXFSZ(t)), 2, func(configs []dbhooks.Config) {
 		const setting = "replica-ignore-disk-write-errors"

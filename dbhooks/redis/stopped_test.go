@@ -105,7 +105,8 @@ func TestStartNeverGuessesWhichFileIsNewer(t *testing.T) {
 		{"unknown version", "REDISv2.0" + fields, manifest, "unknown RDB format"},
 		{"no creation time", "REDIS0099\xff", manifest, "no valid creation time"},
 		{"truncated header", "REDIS0010" + fields[:11], manifest, "EOF"},
-		// Only the server can judge these, and it must not start from the snapshot instead.
+		// If the engine cannot interpret the AOF manifest, the server must still try the AOF and
+		// not start from the snapshot.
 		{"unknown manifest", "REDIS0010" + fields, `{"files": ["a.aof"]}`, "appendonly yes"},
 		{"unknown file type", "REDIS0010" + fields, manifest + "file b.aof seq 2 type x\n", "appendonly yes"},
 		{"empty manifest", "REDIS0010" + fields, "", "appendonly yes"},

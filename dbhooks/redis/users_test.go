@@ -11,7 +11,7 @@ import (
 	"ferryman/model"
 )
 
-func TestPlannedWorkKeepsUsers(t *testing.T) {
+func TestSwitchoverOrRestartThatWouldLoseACLUsersIsBlocked(t *testing.T) {
 	t.Parallel()
 	const rules = "app on >secret ~app:* +@read +set"
 	primary, replica := newPair(t)

@@ -25,7 +25,7 @@ func TestEnsureWritesOnlyChanges(t *testing.T) {
 	}
 }
 
-func TestOnlyMissingParametersAreEmpty(t *testing.T) {
+func TestReadParametersAcceptsMissingFileButNotCorruptFile(t *testing.T) {
 	dir := t.TempDir()
 	if p, err := ReadParameters(dir); p != nil || err != nil {
 		t.Errorf("without a file: got %v, %v", p, err)

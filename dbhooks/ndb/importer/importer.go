@@ -38,7 +38,6 @@ type Remark struct {
 	Text   string
 }
 
-// A Result holds the generated files.
 type Result struct {
 	Agent, Desired []byte
 	Remarks        []Remark // those that need action first
@@ -52,7 +51,6 @@ const (
 
 var roles = map[configini.Kind]string{configini.Management: "management", configini.Data: "data", configini.API: "sql"}
 
-// A conversion is the state of one call of Convert.
 type conversion struct {
 	Options
 	config  *configini.Config

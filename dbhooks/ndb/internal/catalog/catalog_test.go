@@ -49,7 +49,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestRestart(t *testing.T) {
+func TestRestartKindOfParameterChanges(t *testing.T) {
 	for _, test := range []struct {
 		name, value string
 		want        Restart
@@ -69,7 +69,7 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-func TestCheckStep(t *testing.T) {
+func TestCheckStepAllowsOnlySupportedVersionChanges(t *testing.T) {
 	for _, test := range []struct {
 		from, to string
 		rondb    bool

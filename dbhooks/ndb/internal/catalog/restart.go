@@ -13,7 +13,6 @@ import (
 // disruptive.
 type Restart int
 
-// The kinds of restart.
 const (
 	NoRestart      Restart = iota
 	Rolling                // one node at a time

@@ -41,7 +41,6 @@ const (
 // Params holds the parameters of one section. NDB ignores the case of their names.
 type Params map[string]string
 
-// Get returns the value of a parameter.
 func (p Params) Get(name string) (string, bool) {
 	if value, ok := p[name]; ok {
 		return value, true
@@ -94,7 +93,6 @@ type Config struct {
 	Warnings []string // what Parse accepted although it is probably a mistake
 }
 
-// Node returns the node with the given ID.
 func (c *Config) Node(id int) (Node, bool) {
 	for _, n := range c.Nodes {
 		if n.ID == id {

@@ -118,7 +118,7 @@ func riskCodes(c *Config) (codes []string) {
 	return codes
 }
 
-func TestArbitrator(t *testing.T) {
+func TestArbitrationRanksAndRisksOfLayouts(t *testing.T) {
 	for _, test := range []struct {
 		layout Layout
 		ranks  []int // of the management node and the SQL node
@@ -151,7 +151,7 @@ func TestRisksOfParsedFiles(t *testing.T) {
 	}
 }
 
-func TestHeartbeatOrderExposesDifferentGroups(t *testing.T) {
+func TestHeartbeatOrderEndsEachHostWithADifferentNodeGroup(t *testing.T) {
 	c := generate(t, layout("m", "s", "a", "b", "a", "b"))
 	var order []int
 	for _, n := range c.OfKind(Data) {

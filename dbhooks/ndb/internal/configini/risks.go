@@ -13,7 +13,6 @@ type Risk struct {
 	Text string
 }
 
-// The codes of risks.
 const (
 	RiskOneReplica       = "one-replica"
 	RiskGroupOnOneHost   = "group-on-one-host"

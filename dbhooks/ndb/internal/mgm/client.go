@@ -69,7 +69,7 @@ func (c *Client) command(ctx context.Context, req request, limit time.Duration) 
 	}
 	var reply fields
 	err := c.failover(ctx, func(s *session) (bool, error) {
-		// The kernel accepts connections for a hung server, too.
+		// Probe first, because the kernel accepts connections even for a hung server.
 		if _, err := s.call(request{command: "check connection", reply: "check connection reply"}); err != nil {
 			return false, err
 		}
@@ -105,7 +105,7 @@ func (c *Client) failover(ctx context.Context, f func(*session) (final bool, err
 			c.first.Store(int32(index))
 			return err
 		}
-		// Move on even if ctx has expired, or a hung server would use up every caller's time.
+		// Advance even if ctx has expired, or every later call would start with the hung server.
 		c.first.Store(int32((index + 1) % len(c.Addrs)))
 		failures = append(failures, fmt.Errorf("%s: %w", c.Addrs[index], cmp.Or(ctx.Err(), err)))
 		if ctx.Err() != nil {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Errors of the connection. None of them says anything about the state of a data node.
+// Connection errors. None of them says anything about the state of a data node.
 var (
 	// ErrUnreachable means that no management node gave a usable reply. No command was sent.
 	ErrUnreachable = errors.New("no management node is reachable")

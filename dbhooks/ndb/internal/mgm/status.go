@@ -63,7 +63,6 @@ type Status struct {
 	Nodes  []Node // ordered by ID
 }
 
-// Node returns the node with the given ID.
 func (s Status) Node(id int) (Node, bool) {
 	for _, n := range s.Nodes {
 		if n.ID == id {
@@ -73,7 +72,6 @@ func (s Status) Node(id int) (Node, bool) {
 	return Node{}, false
 }
 
-// OfType returns the nodes of one type.
 func (s Status) OfType(t NodeType) []Node {
 	return slices.DeleteFunc(slices.Clone(s.Nodes), func(n Node) bool { return n.Type != t })
 }

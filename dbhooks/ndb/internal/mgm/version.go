@@ -24,10 +24,8 @@ func ParseVersion(text string) (Version, error) {
 	return v, nil
 }
 
-// Major returns the first number of the version.
 func (v Version) Major() int { return int(v >> 16 & 0xff) }
 
-// Minor returns the second number of the version.
 func (v Version) Minor() int { return int(v >> 8 & 0xff) }
 
 // Build returns the third number of the version.

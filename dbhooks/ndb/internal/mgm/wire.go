@@ -69,7 +69,6 @@ func (f fields) numbers(names ...string) ([]int64, error) {
 	return values, nil
 }
 
-// A reader reads replies.
 type reader struct {
 	*bufio.Reader
 	limit *io.LimitedReader

@@ -84,7 +84,7 @@ func missing(own, source Set) []task {
 		if !exists {
 			objects = append(objects, task{Object: o})
 		}
-		// All are repeated, because a GRANT can undo the partial REVOKE that follows it.
+		// Replay all of the account's statements, because a GRANT can undo a later partial REVOKE.
 		for _, grant := range o.Grants {
 			grants = append(grants, task{Object: o, grant: grant})
 		}
@@ -92,7 +92,7 @@ func missing(own, source Set) []task {
 	return append(objects, grants...)
 }
 
-// runPass returns the tasks that the server rejected or that have to wait for such a task.
+// runPass runs the tasks, and returns those that were rejected or must follow a rejected one.
 func runPass(ctx context.Context, conn *sql.Conn, tasks []task) (left []task, err error) {
 	var triggerErr error
 	for _, t := range tasks {

@@ -104,5 +104,4 @@ func (s Set) Differences(other Set) (found []string) {
 	return found
 }
 
-// QuoteName quotes an identifier.
 func QuoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }

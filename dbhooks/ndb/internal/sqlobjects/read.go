@@ -76,7 +76,8 @@ func readSchemaObjects(ctx context.Context, conn *sql.Conn) (all Set, err error)
 	return all, nil
 }
 
-// readDatabases returns the databases of objects. One that is older than the cluster is local too.
+// readDatabases returns the databases that contain objects. NDB does not distribute a database that
+// is older than the cluster, so those must be copied too.
 func readDatabases(ctx context.Context, conn *sql.Conn, objects Set) (all Set, err error) {
 	seen := map[string]bool{}
 	for _, member := range objects {

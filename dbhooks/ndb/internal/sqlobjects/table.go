@@ -26,7 +26,7 @@ var ErrNoTable = errors.New("table " + table + " does not exist")
 // Entry describes the Set that an SQL node has published.
 type Entry struct {
 	NodeID int
-	// Since tells a node from the earlier ones with its ID, as in model.Placement.
+	// Since distinguishes the node from earlier nodes with the same ID; see model.Placement.
 	Since uint64
 	// Serial increases each time that the node publishes, and At is when it last did.
 	Serial uint64
@@ -129,7 +129,6 @@ func MarkRebuilt(ctx context.Context, db *sql.DB, nodeID int) error {
 	})
 }
 
-// Remove deletes an entry.
 func Remove(ctx context.Context, db *sql.DB, e Entry) error {
 	return withSession(ctx, db, func(conn *sql.Conn) error {
 		_, err := conn.ExecContext(ctx, "DELETE FROM "+table+" WHERE node_id = ? AND since = ?", e.NodeID, e.Since)

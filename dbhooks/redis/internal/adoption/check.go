@@ -36,7 +36,6 @@ type Checker struct {
 	asked  time.Time
 }
 
-// New returns a Checker.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, config *serverconf.Manager) *Checker {
 	return &Checker{cfg: cfg, dialer: dialer, dir: dir, config: config}
 }

@@ -70,7 +70,8 @@ func FindInstalled(root string) (all []engine.Installation) {
 				if unreadable != nil {
 					return engine.Content{}, unreadable
 				}
-				// The database's user can edit the file, and setup would give it this directory.
+				// Setup would give dir to the database's user, who can edit redis.conf to name any
+				// directory. Accept only a directory that the user already owns.
 				if _, err := run(ctx, "", "test", "-O", dir); err != nil {
 					return engine.Content{}, fmt.Errorf("%s, the dir in %s, does not belong to user %s; correct "+
 						"either of them", dir, config, name)

@@ -28,7 +28,6 @@ type Log struct {
 	at   time.Time
 }
 
-// New returns a Log.
 func New(dir string) *Log {
 	return &Log{dir: dir}
 }

@@ -30,7 +30,7 @@ type mark struct {
 	Size   int64  `json:"size"` // file size that corresponds exactly to the position
 	Seen   int64  `json:"seen"` // bytes of Size already written to the file
 	Sum    uint32 `json:"sum"`  // checksum of the bytes before Seen; identifies the AOF
-	// Most means that the AOF was closed here, at or before this position.
+	// Most means that the AOF was closed, and that the position is only an upper bound of its data.
 	Most bool `json:"most,omitempty"`
 }
 
@@ -108,7 +108,7 @@ func (l Files) ReplicatedAfter(m mark) (n int64) {
 	return n
 }
 
-// Covers reports whether data that reach at are proven to contain the whole AOF.
+// Covers reports whether a mark proves that data up to position at include the whole AOF.
 func (l *Log) Covers(at model.Place, log Files) bool {
 	last := log[len(log)-1]
 	return slices.ContainsFunc(l.marks(), func(m mark) bool {
@@ -175,8 +175,8 @@ func (l *Log) measure(before, after Files, in info.Fields) (m mark, ok bool) {
 }
 
 // WriteMarkIfDue writes a mark if one is due. It waits at most markTime for the sync, so that a
-// busy disk does not make the database appear hung, and not at all after a fence, when clients are
-// waiting for the observation.
+// busy disk does not make the database appear hung. If fenced is set it does not wait at all,
+// because writes stay blocked until the status is returned.
 func (l *Log) WriteMarkIfDue(before Files, in info.Fields, fenced bool) {
 	if in.Untouched() || in[info.Claimed] != "" || !l.mu.TryLock() {
 		return

@@ -39,7 +39,6 @@ type Manager struct {
 	replication *replication.Manager
 }
 
-// New returns a Manager.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, server *local.Server,
 	config *serverconf.Manager, replication *replication.Manager) *Manager {
 	return &Manager{cfg, dialer, dir, server, config, replication}
@@ -125,7 +124,7 @@ func (m *Manager) BeginSave(ctx context.Context, db *local.Conn, job dbhooks.Bac
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	// A save that has just begun may be a diskless full resync, which writes no file.
+	// Do not reuse a save in progress: it may belong to a diskless full resync and write no file.
 	for err = db.Do(ctx, "bgsave", "schedule").Err(); err != nil; {
 		if !strings.Contains(err.Error(), "already in progress") {
 			return nil, fmt.Errorf("BGSAVE: %w", err)
@@ -193,7 +192,8 @@ type growingSnapshot struct {
 
 func (g *growingSnapshot) Read(p []byte) (n int, err error) {
 	err = dbhooks.Poll(g.ctx, func(ctx context.Context) (bool, string, error) {
-		// Look at the old name first, so that a rename between the two is not taken for a failure.
+		// Check the temporary name before dump.rdb, or a rename in between would look like a
+		// failure.
 		growing := !g.complete && temporarySnapshot.MatchString(filepath.Base(g.file.Name())) &&
 			isFile(g.file, g.file.Name())
 		g.complete = g.complete || isFile(g.file, filepath.Join(filepath.Dir(g.file.Name()), conf.RDBName))

@@ -81,8 +81,8 @@ func memoryWhenSaved(path string) (uint64, error) {
 	return used, nil
 }
 
-// spareMemory returns how much memory a scratch server may use. /proc/meminfo does not show a
-// container's limit, of which the real server needs the other half.
+// spareMemory returns how much memory a scratch server may use: the available memory, but at most
+// half of the host's or container's total. /proc/meminfo does not show a container's limit.
 func spareMemory() uint64 {
 	_, available := proc.Memory()
 	return min(available, conf.HostMemory()/2)
@@ -182,8 +182,8 @@ func explainLoad(job dbhooks.BackupJob, lines []conf.Directive, output string) e
 		cmp.Or(scratch.ExitReason(lines, output), "the server printed no error, and may have run out of memory"))
 }
 
-// memorySlack is the share of maxmemory by which the same data can grow when they are loaded again.
-// Without it, a full cache could not be restored with its own settings.
+// memorySlack allows data to take 1/50 of maxmemory more when they are loaded again. Without that
+// margin, a full cache could not be restored with its own settings.
 const memorySlack = 50
 
 // checkMaxmemory refuses a restore after which the server would evict keys to get below maxmemory.

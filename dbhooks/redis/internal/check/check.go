@@ -34,7 +34,6 @@ type Checker struct {
 	drift       *drift.Watcher
 }
 
-// New returns a Checker.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, config *serverconf.Manager,
 	persistence *persistence.Manager, drift *drift.Watcher) *Checker {
 	return &Checker{cfg, dialer, dir, config, persistence, drift}
@@ -61,11 +60,11 @@ func (k *Checker) Preflight(ctx context.Context, db *local.Conn, st datadir.Stat
 	if result.Blockers = append(result.Blockers, wrong...); err != nil || len(result.Blockers) > 0 {
 		return result, err
 	}
-	// New parameters rarely need a restart, and may be an urgent fix. If they are unchanged, the
-	// preflight must be for a restart.
+	// Check for users that a restart would lose only if a restart is certain: the version is new or
+	// the parameters are unchanged. New parameters rarely need one, and may be an urgent fix.
 	current, err := k.dir.Parameters()
 	if err == nil && in.Master() && !st.Fenced && (newVersion || maps.Equal(current, args.Parameters)) {
-		// Status warns of users that cannot be compared.
+		// The error is ignored, because Status already warns if the users cannot be compared.
 		result.Blockers, _ = k.drift.UnsavedUsers(ctx, db.Client, in["executable"], args.Parameters)
 	}
 	return result, err
@@ -122,8 +121,8 @@ func (k *Checker) switchoverBlockers(ctx context.Context, db *local.Conn, in inf
 	if why := in.OutOfMemory(); why != "" && primary.OutOfMemory() == "" {
 		blockers = append(blockers, "it would reject writes: "+why)
 	}
-	// Locking some users out is better than a primary whose full disk fails everyone. Status warns
-	// of users that cannot be compared.
+	// Skip the comparison of users if the primary's disk is full: locking some users out is better
+	// than failing all writes. Status already warns if the users cannot be compared.
 	if password == "" && primary["aof_last_write_status"] != "err" {
 		users, _ := k.drift.UnreplicatedUsers(ctx, db.Client, in)
 		blockers = append(blockers, users...)

@@ -6,8 +6,8 @@ const (
 	Nobody                 = NobodyHost + ":" + NobodyPort
 )
 
-// OriginSetting is a string setting that Redis keeps for the life of the process and uses only in
-// cluster mode.
+// OriginSetting is where the engine stores the replication ID and offset from before a promotion.
+// Redis keeps this setting for the life of the process, and uses it only in cluster mode.
 const OriginSetting = "cluster-announce-ip"
 
 // Values that Ferryman relies on.

@@ -30,8 +30,8 @@ func Parameter(name, value string) Directive {
 	return d
 }
 
-// SettingsOf returns the parameters as CONFIG SET takes them, without appendonly, which is enabled
-// only once there are data (see unsaved).
+// SettingsOf returns the parameters as CONFIG SET takes them. It omits appendonly, which the engine
+// enables separately once the server has data.
 func SettingsOf(parameters map[string]string) map[string]string {
 	wanted := map[string]string{}
 	for name, value := range parameters {

@@ -16,8 +16,8 @@ type preset struct {
 	Value string
 }
 
-// Presets returns the presets for the configuration in earlier. Redis 7.0 and newer and Valkey
-// support all of them.
+// Presets returns Ferryman's defaults, given the preceding directives in earlier. Redis 7.0 and
+// newer and Valkey support all of them.
 func Presets(earlier []Directive) []preset {
 	all := []preset{
 		// By default, a replica exits whenever it cannot write a command to its AOF. With this, it

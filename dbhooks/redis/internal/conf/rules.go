@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Change is redis.Change, which describes its fields.
+// Change mirrors redis.Change; see that type for the fields.
 type Change struct {
 	At, Line, Now, Why string
 	Refused            bool

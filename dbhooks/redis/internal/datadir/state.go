@@ -23,8 +23,8 @@ func (d *Dir) LoadState() (State, error) {
 	return s, dbhooks.LoadMarker(d.path, &s)
 }
 
-// With returns s marked as initialised if there are data that predate this engine. Such data must
-// not be overwritten and may be promoted. A partial clone does not count, because it has a RunID.
+// With returns s marked as initialised if the server has data from before Ferryman managed it. Such
+// data must not be overwritten and may be promoted. A partial clone has a RunID and does not count.
 func (s State) With(data bool) State {
 	if s.RunID == "" && data {
 		s.Initialised = true

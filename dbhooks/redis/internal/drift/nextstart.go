@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-// startVerdict says whether the server could start with the inputs that stamp identifies.
+// startVerdict is the result of testing the next start's configuration, identified by stamp.
 type startVerdict struct {
 	stamp   string
 	problem string
@@ -40,7 +40,8 @@ func (w *Watcher) DescribeNextStart(ctx context.Context, program string, out *mo
 		if v.problem == "" {
 			return
 		}
-		// A blocker that is also a warning would prevent a switchover, which restarts no server.
+		// Word the two differently: a blocker that equals a warning also prevents a switchover,
+		// although a switchover restarts no server.
 		blocker = "Redis could not start again: " + v.problem + "; correct that first"
 		out.Warnings = append(out.Warnings,
 			"the configuration is invalid: "+v.problem+"; correct it, or the next start will fail")

@@ -38,7 +38,6 @@ type Watcher struct {
 	nextStart   startVerdict
 }
 
-// New returns a Watcher.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, server *local.Server,
 	config *serverconf.Manager) *Watcher {
 	return &Watcher{cfg: cfg, dialer: dialer, dir: dir, server: server, config: config}
@@ -82,7 +81,7 @@ func (w *Watcher) Warnings(in info.Fields) []string {
 	return all
 }
 
-// Differs returns what a switchover to this server would change.
+// Differs returns the differences from the primary that clients would see after a switchover.
 func (w *Watcher) Differs(in info.Fields) []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -66,9 +66,9 @@ func (in Fields) Result() model.Result {
 // Bytes returns a field that holds a size.
 func (in Fields) Bytes(name string) model.Bytes { return model.Bytes(in.Number(name)) }
 
-// Fields that the engine adds to info. claimed means that the replication ID and offset were
-// restored from before the start. beyond is set if the data may extend past that offset, to an
-// estimate in bytes. origin is the ID and offset that another instance had before its promotion.
+// Fields that the engine adds to INFO. Claimed is set if the replication ID and offset were
+// restored from before the start. Beyond estimates how many bytes of data may lie past that offset.
+// Origin is the ID and offset that another instance had before its promotion.
 const (
 	Claimed = "ferryman_claimed"
 	Beyond  = "ferryman_beyond"

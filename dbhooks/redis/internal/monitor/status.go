@@ -40,7 +40,6 @@ type Monitor struct {
 	last model.Instance // the last observation
 }
 
-// New returns a Monitor.
 func New(dialer *session.Dialer, dir *datadir.Dir, server *local.Server, log *serverlog.Log,
 	persistence *persistence.Manager, drift *drift.Watcher, replication *replication.Manager,
 	pause *pause.Recorder, adoption *adoption.Checker) *Monitor {
@@ -62,11 +61,12 @@ func (m *Monitor) Status(ctx context.Context) (model.Instance, error) {
 var errPostponed = errors.New("the server responds but does not run the agent's commands, as during " +
 	"CLIENT PAUSE ALL; wait for the pause to expire, and use CLIENT PAUSE WRITE in the future")
 
-// statusOrPostponed is status for a server that may be under CLIENT PAUSE ALL. Such a server runs
-// no command, not even a login, so a timeout alone cannot tell it from a hung one.
+// statusOrPostponed is like status, but also recognizes a server under CLIENT PAUSE ALL. That
+// server runs no command, not even a login, so only an extra probe distinguishes it from a hung
+// one.
 //
-// Both checks fit into the caller's deadline, because a hung server must be found no later. The
-// probe starts halfway, so that a working server never sees it, and the query ends slightly early,
+// The query and the probe share the caller's deadline, so that a hang is detected no later. The
+// probe starts halfway, so that a working server never gets it. The query times out slightly early,
 // so that the result arrives before the caller gives up.
 func (m *Monitor) statusOrPostponed(ctx context.Context, st datadir.State, known model.Instance) model.Instance {
 	deadline, ok := ctx.Deadline()
@@ -98,7 +98,7 @@ func (m *Monitor) status(ctx context.Context, st datadir.State, out model.Instan
 	log, _ := m.dir.AOF.Files() // read before INFO; see measure
 	db, in, closed, err := m.server.StatusInfo(ctx)
 	if session.IsClosed(err) && !m.server.IsBound() {
-		// A refusal repeats, whereas a server that has exited no longer listens.
+		// The server either refused the connection or exited. A second attempt shows which.
 		if err = m.dialer.CheckBehindProxy(ctx); err == nil {
 			db, in, closed, err = m.server.StatusInfo(ctx)
 		}

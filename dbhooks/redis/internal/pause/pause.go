@@ -1,4 +1,4 @@
-// Package pause lets a server that restarts during a pause resume its role.
+// Package pause lets a server resume its role if it restarts while Ferryman is paused.
 package pause
 
 import (
@@ -26,7 +26,6 @@ type Recorder struct {
 	dir    *datadir.Dir
 }
 
-// New returns a Recorder.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir) *Recorder {
 	return &Recorder{cfg, dialer, dir}
 }
@@ -107,8 +106,8 @@ func (r *Recorder) Arguments(ctx context.Context, parameters map[string]string) 
 		return nil
 	}
 	role := r.lastRole(st, cluster)
-	// Unless it was seen to stop as a replica, the server may have been promoted unobserved, and a
-	// resync would overwrite its writes.
+	// Allow a resync only if the server has no data or was seen to stop as a replica. Otherwise it
+	// may have been promoted unobserved, and a resync would overwrite its writes.
 	mayResync := role.Final || !r.dir.HasFiles()
 	role.Final = false
 	if r.Record(role) != nil { // a full disk; the record must not vouch for the next process
@@ -128,8 +127,9 @@ func (r *Recorder) Arguments(ctx context.Context, parameters map[string]string) 
 		args = []string{"--replicaof", host, port}
 	}
 	if fromAOF, err := r.dir.StartsFromAOF(parameters); len(log) > 0 && !fromAOF && err == nil {
-		// The AOF falls behind from now on. No agent may be running to record that, and the next
-		// start would prefer it to a newer snapshot.
+		// The server starts with the AOF off, so mark the AOF as closed now, as no agent may be
+		// running to do so. Otherwise the next start would prefer the stale AOF to a newer
+		// snapshot.
 		_ = r.dir.AOF.MarkClosed(log, snapshot) // marks are overwritten in place, even on a full disk
 	}
 	return args

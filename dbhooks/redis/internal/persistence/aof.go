@@ -29,7 +29,6 @@ type Manager struct {
 	closedAt time.Time
 }
 
-// New returns a Manager.
 func New(cfg dbhooks.Config, dir *datadir.Dir, server *local.Server, config *serverconf.Manager) *Manager {
 	return &Manager{cfg: cfg, dir: dir, server: server, config: config}
 }
@@ -73,7 +72,8 @@ func (m *Manager) ApplyAOFSetting(ctx context.Context, db *local.Conn, in info.F
 	return db.ConfigSet(ctx, "appendonly", "no").Err()
 }
 
-// CompleteAOF must precede `appendonly yes`, with which a server without an AOF starts empty.
+// CompleteAOF enables the AOF and waits until it is written. Call it before enabling appendonly in
+// redis.conf, because a server with that setting and no AOF starts empty.
 func (m *Manager) CompleteAOF(ctx context.Context) error {
 	db, err := m.server.Session(ctx)
 	if err != nil {

@@ -44,7 +44,7 @@ func (m *Manager) Checkpoint(ctx context.Context, db *local.Conn, in info.Fields
 	}
 	switch {
 	case !safe:
-		// An earlier attempt may have blocked writes.
+		// An unfenced primary counts as writable even if an earlier checkpoint blocked its writes.
 		return result, m.saveFirst(ctx, db, in, writable || in.Master() && db.Known.Primary && !db.Known.Fenced)
 	case writable:
 		err := db.Do(ctx, "client", "pause", pauseStop.Milliseconds(), "write").Err()

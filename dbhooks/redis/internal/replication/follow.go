@@ -41,7 +41,6 @@ type Manager struct {
 	overruns overruns
 }
 
-// New returns a Manager.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, server *local.Server,
 	config *serverconf.Manager, persistence *persistence.Manager, drift *drift.Watcher) *Manager {
 	return &Manager{cfg: cfg, dialer: dialer, dir: dir, server: server, config: config, persistence: persistence,

@@ -17,9 +17,9 @@ import (
 
 const (
 	bufferLimitSetting = "client-output-buffer-limit"
-	// maxOverruns is the number of lost resyncs that count as a loop. One may be a burst of writes.
+	// maxOverruns is how many failed resyncs count as a loop. A single one may be due to a burst.
 	maxOverruns = 3
-	// smallBuffer is more than the buffer of a replica that keeps up.
+	// smallBuffer is an output buffer size that a replica does not reach while it keeps up.
 	smallBuffer = 512 << 10
 	// overrunMemory is how long a disconnected replica is expected back. It may still be loading.
 	overrunMemory = 10 * time.Minute
@@ -106,8 +106,8 @@ func (o *overruns) sample(ctx context.Context, c *session.Client, in info.Fields
 	o.update(list, limit, in, after.Position(), time.Now())
 }
 
-// update compares the output of CLIENT LIST with the previous one. It was read after in, and before
-// the primary's offset passed position.
+// update compares list, the output of CLIENT LIST, with the previous sample. in is the primary's
+// INFO from before list was read, and position its replication offset from afterwards.
 func (o *overruns) update(list string, limit bufferLimit, in info.Fields, position uint64, now time.Time) {
 	buffers := map[string]buffer{}
 	for line := range strings.Lines(list) {

@@ -29,7 +29,6 @@ type Manager struct {
 	replication *replication.Manager
 }
 
-// New returns a Manager.
 func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, persistence *persistence.Manager,
 	replication *replication.Manager) *Manager {
 	return &Manager{cfg, dialer, dir, persistence, replication}
@@ -200,7 +199,8 @@ func (m *Manager) Fence(ctx context.Context, db *local.Conn, st datadir.State, i
 			}
 		}
 	}
-	// No replica could ever reach the replication ID that a server generates when it starts.
+	// Return no position if the server has a replication ID generated at its start, because no
+	// replica could ever reach it.
 	if in, err = db.ReadInfo(ctx); err != nil || in.Untouched() {
 		return model.Result{}, err
 	}

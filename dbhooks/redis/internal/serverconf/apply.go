@@ -162,7 +162,7 @@ func (m *Manager) Differences(ctx context.Context, program string, parameters, n
 	wrong, err := scratch.Trial(ctx, m.cfg, program, lines, func(ctx context.Context, c *session.Client) (string, error) {
 		meant, err := session.Values(ctx, c, now)
 		for name, value := range meant {
-			// The trial has absolute paths, its own files and the agent's limits.
+			// Skip the settings in which the temporary server differs: paths, files and maxclients.
 			if !slices.Contains(conf.PathDirectives, name) && !slices.Contains(scratch.Omitted, name) && name != "maxclients" {
 				wanted[name] = value
 			}

@@ -117,9 +117,9 @@ func (m *Manager) checkTLSPort(parameters map[string]string) string {
 	return ""
 }
 
-// StartInputs returns the parameters of the next start, and a stamp that changes with anything else
-// that it reads. The stamp is empty if it reads none of the operator's files: parameters alone were
-// tested when they were applied.
+// StartInputs returns the parameters of the next start, and a stamp that changes whenever another
+// input of that start does. The stamp is empty if the start reads none of the operator's files,
+// because the parameters were already tested when they were applied.
 func (m *Manager) StartInputs(program string) (stamp string, parameters map[string]string) {
 	parameters, _ = m.dir.Parameters() // Tend reports the error
 	lines, err := m.hostDirectives()

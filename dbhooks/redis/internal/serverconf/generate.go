@@ -31,7 +31,6 @@ type Manager struct {
 	server *local.Server
 }
 
-// New returns a Manager.
 func New(cfg dbhooks.Config, dir *datadir.Dir, server *local.Server) *Manager {
 	return &Manager{cfg, dir, server}
 }

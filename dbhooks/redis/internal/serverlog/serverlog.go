@@ -29,7 +29,6 @@ type Log struct {
 	output outputError
 }
 
-// New returns a Log.
 func New(cfg dbhooks.Config, dir *datadir.Dir) *Log {
 	return &Log{cfg: cfg, dir: dir}
 }
@@ -42,7 +41,7 @@ const (
 var (
 	// serverLine matches the PID, level and message of a line from the server, not from a child.
 	serverLine = regexp.MustCompile(`^(\d+):[MS] .*? ([#*.-]) (.*)`)
-	// configError skips the rejected line, which may contain a password.
+	// configError captures why a line was rejected, but not the line, which may hold a password.
 	configError = regexp.MustCompile(`FATAL CONFIG FILE ERROR.*\n(?:(?:Reading|>>>).*\n)*(.*)`)
 	// working matches the lines that make earlier errors obsolete.
 	working = regexp.MustCompile(`Ready to accept connections|ready to exit|Finished with success|` +

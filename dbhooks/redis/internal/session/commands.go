@@ -93,9 +93,9 @@ func (c *Client) Detach(ctx context.Context) error {
 	return nil
 }
 
-// SetOrigin publishes the replication ID and offset from before a promotion to other instances. If
-// the process never was a connected replica, Redis itself reports them only until a replica
-// requests a full resync.
+// SetOrigin stores the replication ID and offset from before a promotion in a setting that other
+// instances can read. Redis itself forgets them at the first full resync that a replica requests,
+// unless the process has been a connected replica.
 func (c *Client) SetOrigin(ctx context.Context, at model.Place) error {
 	text := ""
 	if at.History != "" {

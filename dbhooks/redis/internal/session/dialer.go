@@ -30,7 +30,6 @@ type Dialer struct {
 	passwords sync.Map // the password that each address accepted last
 }
 
-// New returns a Dialer.
 func New(cfg dbhooks.Config) *Dialer {
 	return &Dialer{cfg: cfg}
 }
@@ -117,7 +116,7 @@ func (d *Dialer) handshake(ctx context.Context, conn net.Conn, addr string) (net
 	return secured, nil
 }
 
-// SourceHost returns the host to name in REPLICAOF.
+// SourceHost returns the host for REPLICAOF: host, or its last known IP address if DNS is failing.
 func SourceHost(ctx context.Context, host string) string {
 	if ips := hostname.Fallback(ctx, host); len(ips) > 0 {
 		return ips[0].String()
@@ -125,8 +124,8 @@ func SourceHost(ctx context.Context, host string) string {
 	return host
 }
 
-// nameSource undoes SourceHost in a replica's INFO. If the name now resolves elsewhere, the IP
-// address is kept, which shows that the replica follows the wrong server.
+// nameSource replaces an IP address from SourceHost in a replica's INFO with the member's name. If
+// the name now resolves elsewhere, the IP address stays, to show that the source is wrong.
 func (d *Dialer) nameSource(in info.Fields) {
 	ip, err := netip.ParseAddr(in["master_host"])
 	if err != nil || in.Upstream() == "" {

@@ -21,7 +21,6 @@ import (
 // Version is the initial version of the server and of the nodes that Cluster returns: 9.7.2.
 const Version mgm.Version = 9<<16 | 7<<8 | 2
 
-// State is what the server knows.
 type State struct {
 	Nodes          []mgm.Node
 	Version        mgm.Version
@@ -43,7 +42,6 @@ type State struct {
 	peers    map[int]Peer // where it may differ from the served configuration
 }
 
-// A Request is a command that the server has received.
 type Request struct {
 	Command string
 	Args    map[string]string

@@ -100,7 +100,7 @@ func (s *State) execute(line string) string {
 	return s.inform(command, node, served.Host)
 }
 
-// load serves the hosts and the activation of a file's nodes.
+// load copies each node's host and active flag from a config.ini to the served configuration.
 func (s *State) load(path string) string {
 	text, err := os.ReadFile(path)
 	if err != nil {
