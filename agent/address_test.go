@@ -20,7 +20,7 @@ import (
 
 func newAddress(name string) string { return name + ".new:7440" }
 
-func TestMembersMove(t *testing.T) {
+func TestMembersChangeAddress(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		hosts, moved []string
@@ -33,8 +33,9 @@ func TestMembersMove(t *testing.T) {
 		{"all after a crash", three, three, true},
 		{"the only voter", []string{"n1", "n2"}, []string{"n1"}, false},
 	} {
-		// hashicorp/raft 1.7.3 reads a follower's unchanged ID without its lock while it stores the
-		// new address. That needs replication to work before the change, as when a majority moves.
+		// Avoid a data race in hashicorp/raft 1.7.3, which reads a follower's ID without its lock
+		// while it stores the follower's new address. The race occurs only if replication works
+		// before the address change, as when a majority moves.
 		if raceDetector && len(c.moved) > 1 {
 			continue
 		}
@@ -59,7 +60,8 @@ func TestMembersMove(t *testing.T) {
 					})
 				}
 				l.until("moved", time.Minute, whole)
-				// The addresses are committed if they outlast the redirects and a restart.
+				// Let the temporary redirects expire, then restart all agents. The cluster recovers
+				// only if the new addresses were committed.
 				time.Sleep(2 * time.Minute)
 				for _, h := range l.hosts {
 					h.crash()
@@ -179,8 +181,9 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 				clone := original.clone()
 				l.doc.set(document(len(c.hosts), 2, "")) // so that only the real voters can be elected
 				time.Sleep(5 * time.Second)
-				// A leader that has seen the original would know the copy. A crash heals the host's
-				// links, so it comes before the cuts.
+				// Restart the other agents, because a leader that has seen the original would
+				// recognize the copy. Crash them before cutting links, because a crash restores a
+				// host's links.
 				others := slices.DeleteFunc(slices.Clone(c.hosts), func(name string) bool { return slices.Contains(c.isolated, name) })
 				for _, name := range others {
 					l.hosts[name].crash()
@@ -235,7 +238,7 @@ func TestCopyWithTheSameConfigurationIsRefused(t *testing.T) {
 		r, leader := l.form()
 		m, _ := member(r, l.others(leader)[0].name)
 		backend, _ := leader.backend()
-		for _, starting := range []bool{false, true} { // an agent that has had a leader is no copy
+		for _, starting := range []bool{false, true} { // an agent that has already had a leader is not treated as a copy
 			reply, err := backend.Join(t.Context(), rpc.JoinRequest{ID: m.ID, Name: m.Name, Address: m.Address,
 				Services: m.Services, Format: state.Format, BootID: "other", LastIndex: 1, Starting: starting})
 			if err != nil || reply.Joined == starting || (reply.Copy != "") != starting {
@@ -246,7 +249,7 @@ func TestCopyWithTheSameConfigurationIsRefused(t *testing.T) {
 }
 
 // A clone of a stopped host counts as a move, so the original is the duplicate when it returns.
-func TestOriginalReturnsAfterAMove(t *testing.T) {
+func TestOriginalIsRefusedAfterItsCloneTookOver(t *testing.T) {
 	inLab(t, 42, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()
 		original := l.others(l.primary(before))[0]

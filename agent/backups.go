@@ -34,7 +34,8 @@ type repositoryChecker interface {
 	CheckRepository(context.Context, dbhooks.Repository) error
 }
 
-// checkRepository reports as a blocker why this node could not write backups to r.
+// checkRepository tests whether this node could write backups to r. A failed test is returned in
+// result.Blockers.
 func (n *node) checkRepository(ctx context.Context, r model.Repository, envelope []byte) (result model.Result, _ error) {
 	s := n.group.State()
 	if !filepath.IsLocal("./" + r.Secrets) {

@@ -10,7 +10,8 @@ import (
 
 const configCheckInterval = 20 * time.Second
 
-// configCheck reports an edit of the configuration files before a restart would reveal its effect.
+// configCheck periodically checks the configuration files, so that a bad edit shows before a
+// restart.
 type configCheck struct {
 	check   func() error // may be nil
 	changed func()

@@ -49,7 +49,8 @@ func (c controlAPI) Report(ctx context.Context) (r model.Report, err error) {
 }
 
 func (c controlAPI) Request(ctx context.Context, r model.Request) error {
-	// An older leader would silently drop the fields that it does not know.
+	// Reject requests that the cluster's state format lacks: an older leader would ignore new
+	// fields.
 	if s := c.n.group.State(); s.Cluster != "" {
 		if err := s.Takes(r); err != nil {
 			return fmt.Errorf("%s: %w", r.Kind, err)

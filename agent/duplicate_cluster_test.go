@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-// recovered recovers a single-node cluster on a host whose agent is stopped.
+// recovered runs the equivalent of `ferryman recover` on a host whose agent is stopped.
 func (h *host) recovered(id model.NodeID) {
 	h.lab.t.Helper()
 	machine := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { h.lab.t.Error(err) })
@@ -46,7 +46,7 @@ func (l *lab) calls(h *host) {
 	l.net.onlyRaft(h.cfg.Node.Address, true)
 }
 
-// says waits until the leader on this host reports the problem.
+// says waits until the leader on this host reports a problem that contains what.
 func (h *host) says(what string) {
 	h.lab.t.Helper()
 	for range 600 {

@@ -16,7 +16,7 @@ import (
 	"ferryman/model"
 )
 
-// startStandIns lets the guards of the hosts confirm for their stopped agents.
+// startStandIns simulates the hosts' guards, which send failsafe confirmations for stopped agents.
 func (l *lab) startStandIns(hosts ...*host) (stop func()) {
 	ctx, cancel := context.WithCancel(l.t.Context())
 	var guards sync.WaitGroup
@@ -115,7 +115,8 @@ func TestFailsafeEndsWhenAReplicaIsPartitioned(t *testing.T) {
 	})
 }
 
-// A manual failover skips the leader's wait for the lease, which leaves only the promises.
+// A manual failover does not wait for the old lease to expire. Only the replicas' failsafe promises
+// then delay the promotion, so those promises must survive a restart of their agents.
 func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 	inLab(t, 162, three, func(t *testing.T, l *lab) {
 		before, primary := l.formWithFailover("60s")

@@ -102,8 +102,8 @@ func openHost(
 	return h, err
 }
 
-// checkUnitProgram fails if the database's unit runs a Ferryman that predates major upgrades, as it
-// can if a rollout has upgraded the agent. That program would start half-converted data at boot.
+// checkUnitProgram fails if /usr/bin/ferryman, which starts the database, predates major upgrades
+// and so would start half-converted data at boot. A rollout upgrades the agent but not that file.
 func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	const program = "/usr/bin/ferryman"
 	if launcher.RunningRelease(releases) == "" {

@@ -186,7 +186,7 @@ func TestClonedDiskDoesNotReplaceMember(t *testing.T) {
 }
 
 // A running member switches to a new key if the cluster has admitted that key for its name.
-func TestACertificateIsIssuedToAMember(t *testing.T) {
+func TestMemberSwitchesToNewlyAdmittedKey(t *testing.T) {
 	inLab(t, 26, three, func(t *testing.T, l *lab) {
 		r, leader := l.form()
 		time.Sleep(10 * time.Second) // virtual; lets every node publish its key

@@ -49,7 +49,7 @@ func (p peerAPI) Report(context.Context) (model.Report, error) {
 	if !ok {
 		return model.Report{}, rpc.NotLeader{}
 	}
-	// A caller must see its own request, even if the loop has not run since.
+	// Use the current state, so that a caller sees its own request before the loop's next pass.
 	r.State = p.n.group.State()
 	return r, nil
 }

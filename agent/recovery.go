@@ -30,7 +30,7 @@ func (r *Recovery) Others(ctx context.Context) (others []Other) {
 	return others
 }
 
-// Carry makes this node the only member. It first copies the Raft data to the path copied.
+// Carry makes this node the only member. It returns the path of a prior copy of the Raft data.
 func (r *Recovery) Carry(by string) (copied string, err error) {
 	return (*recovery.Recovery)(r).Apply(by)
 }

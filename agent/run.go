@@ -55,7 +55,7 @@ func (n *node) exitAfterStep(message string) {
 // run runs the node's components until one fails, ctx is done or an exit is requested. They stop in
 // three groups: the leader's loop, the workers, and last the servers.
 func (n *node) run(ctx context.Context) error {
-	// The guard sends this node's failsafe confirmations whenever the marker is not held.
+	// While this lock is not held, the guard sends this node's failsafe confirmations.
 	marker, err := guard.MarkAgentRunning(n.cfg.DataDir)
 	if err != nil {
 		return err

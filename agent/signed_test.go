@@ -155,7 +155,7 @@ func TestCompromisedAPIServerCanOnlyWithholdUpdates(t *testing.T) {
 				l.doc.set(attacks[n].serves)
 			case n == len(attacks):
 				l.doc.set(current)
-			case n == len(attacks)+1: // the same, by junk beside the signature
+			case n == len(attacks)+1: // the same desired state with an extra, untrusted signature
 				e := wrap(document(3, 2, "  restartGeneration: 1"), 1, byte(3+rng.IntN(200)))
 				l.doc.set(string(e.Marshal()))
 			default:

@@ -33,7 +33,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	s := n.group.State()
 	st.Paused = n.pauseInEffect(s)
 	st.Services = markSpares(st.Services, s.Topology, n.self.ID)
-	// During Raft log replay, the state contains desired states older than the verified one.
+	// Hide the problem during Raft log replay, which passes through outdated desired states.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {
 		addProblem(problem)
 	}
@@ -47,7 +47,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	}
 	addProblem(n.group.Raft.Slow())
 	addProblem(n.configCheck.Problem())
-	// This comes last, because a wait for this node quotes its first problem.
+	// This comes last, because the planner's wait messages quote only a node's first problem.
 	if st.Certificate = n.certificate.Status(); st.Certificate != nil {
 		addProblem(st.Certificate.Problem)
 	}

@@ -197,7 +197,7 @@ func TestWipedBootstrapNodeDoesNotBootstrapAgain(t *testing.T) {
 		first.wipe()
 		l.links.Isolate(first.cfg.Node.Address)
 		first.start()
-		// Isolate knows only nodes that are on the network.
+		// Isolate again, because Isolate affects only nodes that are already on the network.
 		time.Sleep(time.Millisecond)
 		l.links.Isolate(first.cfg.Node.Address)
 		time.Sleep(5 * time.Minute)
@@ -294,7 +294,7 @@ func TestLeaveOnTerminateIsPermanent(t *testing.T) {
 			leaving = l.others(leader)[1]
 		}
 		err := leaving.stop()
-		l.doc.set(document(3, 2, "")) // not before: the leader would pick a node by itself
+		l.doc.set(document(3, 2, "")) // only now, or the leader would choose the node to remove
 		if !errors.Is(err, agent.ErrDeparted) {
 			after, _, ok := l.report()
 			t.Fatalf("stop of %s: %v, want that it departed\n%s", leaving.name, err, describe(after, ok))

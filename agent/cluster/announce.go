@@ -10,8 +10,8 @@ func (l *leadership) announceCommit() {
 	})
 }
 
-// announceProposal is announceCommit for a committed proposal of this leadership, without the disk
-// writes of another entry. Nodes wait for the intent of each step, so those writes would add to the
+// announceProposal is like announceCommit for a proposal committed in this term, but appends no
+// entry. Nodes wait for each step to commit, so the disk writes of an extra entry would add to the
 // write downtime of a switchover.
 //
 // It sends the entry again with the new commit index, as raft itself would after a lost response.
@@ -36,7 +36,7 @@ func (l *leadership) announceProposal(index uint64) {
 		n.announcing.start(func() {
 			var response raft.AppendEntriesResponse
 			err := n.transport.AppendEntries(raft.ServerID(peer.ID), raft.ServerAddress(peer.Address), &request, &response)
-			// An unreachable follower is informed when it returns; see watch.
+			// watch informs an unreachable follower when it returns.
 			if err == nil && !response.Success && l.ctx.Err() == nil { // it lacks earlier entries
 				l.announceCommit()
 			}

@@ -51,7 +51,7 @@ func TestProposalsAreReplicated(t *testing.T) {
 	})
 }
 
-// Unlike Raft's own barrier, this one is visibly applied on every node.
+// A barrier advances the applied index on every node. Raft's own does so only on the leader.
 func TestBarrierReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestPartitionedLeaderIsReplaced(t *testing.T) {
 			}
 		}
 
-		time.Sleep(time.Minute) // in which it would campaign, without pre-votes
+		time.Sleep(time.Minute) // long enough for an election, if pre-votes did not prevent it
 		g.network.Rejoin(old.address)
 		if err := old.node.WaitApplied(t.Context(), index); err != nil {
 			t.Fatal(err)
@@ -216,7 +216,7 @@ func TestLossyNetworkStillCommits(t *testing.T) {
 	})
 }
 
-func TestTransfer(t *testing.T) {
+func TestLeadershipTransfer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 4, 3)
@@ -484,9 +484,9 @@ func TestWipedNodeJoinsExistingCluster(t *testing.T) {
 	})
 }
 
-// Under a busy leader, a restarted node may always have an entry that it does not know to be
-// committed. It must still promptly and permanently count as having applied the entries that it had
-// at startup.
+// Under a busy leader, a restarted node may never apply its newest entry, because more keep
+// arriving. Status.Applied must still reach Status.Opened, the end of its log at startup, and stay
+// at or above it.
 func TestRestartedNodeCatchesUpUnderBusyLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -552,7 +552,7 @@ func TestFatalEntryStopsTheNode(t *testing.T) {
 		g := newGroup(t, 1, 1)
 		m, l := g.leader()
 		g.propose(l, "known")
-		synctest.Wait() // the entry that spreads the commit is applied as well
+		synctest.Wait() // wait for the empty entry that announces the commit
 		at := m.node.Status().Applied
 		if _, _, err := l.Propose(t.Context(), []byte("unknown")); err == nil {
 			t.Error("an unknown command was proposed without an error")

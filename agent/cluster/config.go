@@ -108,7 +108,6 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// raft converts c to raft's configuration.
 func (c Config) raft() *raft.Config {
 	r := raft.DefaultConfig()
 	r.ProtocolVersion = protocolVersion

@@ -9,8 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// ConfirmLeadership is Barrier for a caller that needs no follower to apply the entry, and so saves
-// every node a write. It fails with model.ErrNotLeader unless Leader would succeed.
+// ConfirmLeadership is like Barrier, but does not announce the commit to the followers, which saves
+// each node a disk write. It fails with model.ErrNotLeader unless Leader would succeed.
 func (n *Node) ConfirmLeadership(ctx context.Context) error {
 	l := n.established()
 	if l == nil {
@@ -29,8 +29,8 @@ func (n *Node) ConfirmTerm(ctx context.Context) error {
 	if l == nil {
 		return model.ErrNotLeader
 	}
-	// PrevLogTerm means nothing without PrevLogEntry, but keeps the transport from delaying the
-	// request as it does raft's heartbeats.
+	// Set PrevLogTerm so that the transport does not take this request for a heartbeat and delay
+	// it. Followers ignore the field when PrevLogEntry is zero.
 	request := &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: l.term, PrevLogTerm: l.term}
 	servers := n.Configuration()
 	answers, voters := make(chan bool, len(servers)), 0

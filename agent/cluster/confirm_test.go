@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestConfirmTermNeedsAMajorityOfVotersAndNoEntry(t *testing.T) {
+func TestConfirmTermNeedsMajorityAndWritesNoEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 5, 3)

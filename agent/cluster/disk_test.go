@@ -15,7 +15,7 @@ import (
 	"ferryman/agent/cluster"
 )
 
-// used returns a data directory with a store that holds entries, and a term.
+// used returns a data directory whose Raft store holds some entries and a term.
 func used(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -167,7 +167,7 @@ func TestDamagedStoreIsRefused(t *testing.T) {
 
 // Whatever is overwritten, opening the store returns nil or ErrCorrupt. Damage to unused bytes or
 // inside an entry is not detected here.
-func TestDamageAnywhereEndsInAnError(t *testing.T) {
+func TestRandomStoreDamageNeverCrashes(t *testing.T) {
 	t.Parallel()
 	whole, err := os.ReadFile(filepath.Join(used(t), "raft", "raft.db"))
 	if err != nil {
@@ -259,7 +259,7 @@ func TestStoreOpenedTwice(t *testing.T) {
 	}
 }
 
-// A file in the place of the directory cannot be written by root either.
+// A regular file stands in for an unusable data directory, because that stops even root.
 func TestUnusableDirectory(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")

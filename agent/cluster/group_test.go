@@ -161,7 +161,7 @@ func (g *group) close() {
 	}
 }
 
-// until polls, in virtual time, and fails the test after two minutes of it.
+// until polls done, and fails the test after two minutes of virtual time.
 func (g *group) until(what string, done func() bool) {
 	g.t.Helper()
 	for range 12000 {

@@ -50,7 +50,7 @@ var _ Transport = (*GRPCTransport)(nil)
 // NewGRPCTransport returns the transport for the node that cfg describes. The dial options must
 // include credentials. Keepalive, backoff, limits and deadlines are set here.
 func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
-	// Heartbeats are at most a third of cfg.Heartbeat apart, or of the default's.
+	// Close a heartbeat stream when it has been idle for three heartbeat intervals or more.
 	t := &GRPCTransport{id: cfg.ID, idle: max(cfg.Heartbeat, NewConfig().Heartbeat)}
 	t.pace.setTimeout(cfg.Lease)
 	t.ctx, t.abort = context.WithCancel(context.Background())
@@ -70,7 +70,7 @@ func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 		grpc.WithChainStreamInterceptor(t.stream),
 	}
 	t.manager = transport.New(raft.ServerAddress(cfg.Address), append(options, dial...),
-		// Without it a peer behind a black hole goes unnoticed for many seconds.
+		// Without this timeout, a peer that silently drops packets goes unnoticed for many seconds.
 		transport.WithHeartbeatTimeout(cfg.Lease))
 	t.addressed = addressed{t.manager.Transport().(rpcs), new(sync.Map)}
 	return t
@@ -94,7 +94,7 @@ func (t *GRPCTransport) Register(s grpc.ServiceRegistrar) { t.manager.Register(r
 // SetHeartbeatHandler does nothing; see noFastPath.
 func (t *GRPCTransport) SetHeartbeatHandler(f func(raft.RPC)) { t.noFastPath.SetHeartbeatHandler(f) }
 
-// AppendEntries sends entries at once, and a heartbeat when it is due.
+// AppendEntries sends log entries at once, but delays a heartbeat until the metronome's next tick.
 func (t *GRPCTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {

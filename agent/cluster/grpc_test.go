@@ -148,7 +148,7 @@ func (h *host) authorise(req any) error {
 	return nil
 }
 
-// watched checks a stream as an authorising interceptor does.
+// watched is a server stream that checks each message, as an authorizing interceptor does.
 type watched struct {
 	grpc.ServerStream
 	h        *host
@@ -243,7 +243,7 @@ func TestClusterOverGRPC(t *testing.T) {
 		}
 	}
 	big := strings.Repeat("x", cluster.MaxEntry)
-	for range 20 { // more than gRPC's own limit in one message, if it is to catch up
+	for range 20 { // so that catching up needs a message above gRPC's default size limit
 		if _, _, err := l.Propose(ctx, []byte(big)); err != nil {
 			t.Fatal(err)
 		}

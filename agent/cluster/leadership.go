@@ -113,7 +113,7 @@ func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) 
 	}
 }
 
-// awaitLeadership returns nil if ctx is done first.
+// awaitLeadership waits until this node is the leader. It returns nil if ctx is done first.
 func (n *Node) awaitLeadership(ctx context.Context) (*leadership, error) {
 	for {
 		heard := n.turned.changed()

@@ -152,14 +152,12 @@ func (r *replica) advance(index uint64, conf *configuration) {
 	r.moved.notifyAll()
 }
 
-// at returns the index that the machine has applied.
 func (r *replica) at() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.applied
 }
 
-// committed returns the committed configuration.
 func (r *replica) committed() configuration {
 	r.mu.Lock()
 	defer r.mu.Unlock()

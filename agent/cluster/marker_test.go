@@ -12,7 +12,7 @@ import (
 	"ferryman/agent/cluster"
 )
 
-func TestMarker(t *testing.T) {
+func TestBootstrapMarkerWorksOnlyOnce(t *testing.T) {
 	t.Parallel()
 	orders := cluster.Marker{Cluster: "orders"}
 	type result struct {
@@ -113,7 +113,7 @@ func TestBrokenMarkerIsNotUsed(t *testing.T) {
 	}
 }
 
-func TestLock(t *testing.T) {
+func TestDataDirectoryLock(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	held, err := cluster.Lock(dir)

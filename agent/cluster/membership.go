@@ -107,7 +107,7 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 	}
 	now := n.replica.committed()
 	if now.Index == 0 {
-		// Index zero would silently disable raft's comparison.
+		// Raft would take index zero to mean that it need not check for concurrent changes.
 		return 0, fmt.Errorf("%s: %w: a Raft membership change has not been applied on this node yet", what, model.ErrConflict)
 	}
 	call, err := decide(now)

@@ -15,8 +15,8 @@ import (
 const (
 	// beatsPerTimeout is the number of heartbeats within a long timeout.
 	beatsPerTimeout = 3
-	// longTimeout is the shortest timeout to which that applies. A shorter one needs all of its
-	// slack for stalls of the agents.
+	// longTimeout is the shortest timeout for which heartbeats are reduced. A shorter timeout needs
+	// all of raft's heartbeats to tolerate a stalled agent.
 	longTimeout = 500 * time.Millisecond
 )
 
@@ -39,8 +39,8 @@ func (m *metronome) setTimeout(timeout time.Duration) {
 	}
 }
 
-// delay returns how long a heartbeat that is ready now must wait. It never waits beyond one period
-// after the peer's previous one, so a slow or returning peer gets it at once.
+// delay returns how long to hold back a heartbeat to peer. The wait ends at most one period after
+// the previous heartbeat to that peer, so a slow or returning peer gets its heartbeat at once.
 func (m *metronome) delay(peer string) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()

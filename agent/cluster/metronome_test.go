@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestMetronome(t *testing.T) {
+func TestMetronomeSpacesHeartbeats(t *testing.T) {
 	const ms = time.Millisecond
 	for _, tt := range []struct {
 		name           string

@@ -155,8 +155,8 @@ func (n *Node) watch() {
 		case leads := <-n.notify:
 			n.turn(leads)
 		case o := <-n.observed:
-			// A restarted peer has no state until it learns what is committed, and if it is the
-			// primary, its lease is running out. Heartbeats carry no commit index.
+			// Send the commit index to a returning peer, because heartbeats lack it. A restarted
+			// peer needs it to load its state and, if it is the primary, to renew its lease.
 			if _, resumed := o.Data.(raft.ResumedHeartbeatObservation); resumed {
 				if l := n.established(); l != nil {
 					l.announceCommit()

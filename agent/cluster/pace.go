@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Follow adapts the Raft timings to the primary's lease, where zero means no lease. Raft cannot
-// change its leader lease at run time or use a shorter heartbeat than that lease. Slow reports when
-// the agent must be restarted for this reason.
+// Follow adapts the Raft timings to the primary's lease ttl; zero means no lease. Raft's own leader
+// lease is fixed at startup, and the heartbeat timeout cannot be shorter than it. If ttl needs a
+// shorter timeout, Slow reports that the agent must be restarted.
 func (n *Node) Follow(ttl time.Duration) error {
 	want := n.cfg.Pace(ttl)
 	heartbeat := max(want.Heartbeat, n.cfg.Lease)

@@ -9,7 +9,7 @@ import (
 	"ferryman/agent/cluster"
 )
 
-func TestPace(t *testing.T) {
+func TestRaftTimingsForLease(t *testing.T) {
 	t.Parallel()
 	d := cluster.NewConfig()
 	for _, tt := range []struct {

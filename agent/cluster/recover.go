@@ -15,9 +15,9 @@ import (
 	"ferryman/internal/host/diskspace"
 )
 
-// termStep is the minimum by which a recovery raises the term: more elections than survivors with
-// the old configuration can hold. A random amount up to termStep is added, so that two recoveries
-// of one cluster do not give two leaders the same term.
+// termStep is the minimum by which a recovery raises the term, so that nodes with the old
+// configuration never reach the new term by holding elections. A random amount up to termStep is
+// added, so that two recoveries of one cluster do not give two leaders the same term.
 const termStep = 1 << 20
 
 // keyTerm is where raft keeps its term in the stable store.
@@ -96,7 +96,7 @@ func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
 	}
 	self := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(cfg.ID),
 		Address: raft.ServerAddress(cfg.Address)}}}
-	// As if it had been committed first, as in raft.RecoverCluster.
+	// Record the new configuration at log index 1, as raft.RecoverCluster does.
 	past.replica.advance(past.Index, &configuration{Index: 1, Servers: serversOf(self)})
 	snapshot, err := past.replica.Snapshot()
 	if err != nil {

@@ -31,7 +31,7 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 		return fmt.Errorf("%w: the node is not a Raft member", model.ErrConflict)
 	}
 	if s.Suffrage != Voter {
-		// Raft would step down anyway and report success.
+		// Raft would step down for a nonvoter too, and report success.
 		return fmt.Errorf("%w: the node is not a Raft voter", model.ErrConflict)
 	}
 
@@ -59,8 +59,8 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	return n.awaitLeader(wait, id, l.term)
 }
 
-// awaitLeader returns nil when id is seen as the leader in a later term than after, and an error if
-// another node is.
+// awaitLeader waits for a leader in a term greater than after. It returns an error unless that
+// leader is the node id.
 func (n *Node) awaitLeader(ctx context.Context, id string, after uint64) error {
 	// Raft does not announce every change of the known leader.
 	tick := time.NewTicker(n.cfg.Heartbeat / 4)

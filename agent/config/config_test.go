@@ -12,7 +12,7 @@ import (
 	"ferryman/model"
 )
 
-// valid is the least that an agent needs to be told.
+// valid is a minimal valid agent configuration.
 const valid = `
 node: {name: n1}
 source: {url: "http://127.0.0.1:1"}
@@ -31,7 +31,7 @@ func write(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-func TestLoadFillsInWhatFollows(t *testing.T) {
+func TestLoadFillsInDerivedDefaults(t *testing.T) {
 	t.Parallel()
 	got, err := config.Load(write(t, t.TempDir(), "agent.yaml", valid), nil)
 	if err != nil {
@@ -73,12 +73,12 @@ func TestLaterSourcesOverrideEarlierOnes(t *testing.T) {
 	}
 }
 
-func TestLoadRefuses(t *testing.T) {
+func TestLoadRejectsInvalidConfiguration(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		text string
 		env  []string
-		want []string // each part of the message
+		want []string // substrings of the error
 	}{
 		"unknown key":       {text: valid + "cluster: {max_voter: 3}\n", want: []string{"agent.yaml:5: cluster.max_voter: unknown key; did you mean cluster.max_voters?"}},
 		"wrong section":     {text: valid + "zone: a\n", want: []string{"agent.yaml:5: zone: unknown key; did you mean node.zone?"}},
@@ -152,8 +152,8 @@ func TestLoadRefuses(t *testing.T) {
 	}
 }
 
-// A misspelt engine is one message, whatever is set for it.
-func TestOneMistakeIsOneMessage(t *testing.T) {
+// A misspelled engine name causes one error, and no further errors about that engine's settings.
+func TestMisspelledEngineCausesOneError(t *testing.T) {
 	t.Parallel()
 	for engine, hint := range map[string]string{"rediss": "; did you mean redis?", "Redis": "; did you mean redis?", "valkey": "; did you mean redis?", "mariadb": ""} {
 		text := strings.Replace(valid, "demodb,", engine+", sentinel_listen: ':26379', password_file: /p, connect: /run/x,", 1)
@@ -165,8 +165,8 @@ func TestOneMistakeIsOneMessage(t *testing.T) {
 	}
 }
 
-// A witness names the primary to clients, too.
-func TestAWitnessMayAnswerClients(t *testing.T) {
+// A witness has no database, but may tell Sentinel clients which node is the primary.
+func TestWitnessMayHaveSentinelEndpoint(t *testing.T) {
 	t.Parallel()
 	text := "node: {name: n1, witness: true}\nsource: {file: /x}\ndatabase: {sentinel_listen: ':26379', sentinel_master: mymaster}\n"
 	if _, err := config.Load(write(t, t.TempDir(), "agent.yaml", text), nil); err != nil {
@@ -174,7 +174,7 @@ func TestAWitnessMayAnswerClients(t *testing.T) {
 	}
 }
 
-// What may work is accepted, with a word on what comes of it.
+// Questionable settings are accepted with a warning.
 func TestWarnings(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ database, want string }{
@@ -195,8 +195,8 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// A name is what was typed, whatever it is to YAML.
-func TestLoadReadsWhatWasMeant(t *testing.T) {
+// A value is read as its field's type, not its YAML type: the zone 1.10 stays the string "1.10".
+func TestLoadParsesScalarsByFieldType(t *testing.T) {
 	t.Parallel()
 	for _, zone := range []string{"1.10", "007", "0x10", "1_000", "1e3", "true", "yes", "2026-01-01", "12345678901234567890"} {
 		c, err := config.Load(write(t, t.TempDir(), "agent.yaml", strings.Replace(valid, "name: n1", "name: n1, zone: "+zone, 1)), nil)
@@ -225,7 +225,7 @@ func TestLoadReadsWhatWasMeant(t *testing.T) {
 	}
 }
 
-// A desired state may use none of these forms, but existing configurations do.
+// The desired state rejects these YAML forms, but existing agent configurations use them.
 func TestLoadAcceptsAliasesDottedKeysAndEmptyValues(t *testing.T) {
 	t.Parallel()
 	text := valid + "node.zone: &zone east\ntls: {dir: !!str /tls}\nlog.level:\nhooks:\njoin: [&peer 'a:1', ~]\n" +
@@ -253,7 +253,7 @@ func TestRedacted(t *testing.T) {
 	}
 }
 
-func TestAPIServerRefuses(t *testing.T) {
+func TestLoadAPIServerRejectsInvalidConfiguration(t *testing.T) {
 	t.Parallel()
 	_, err := config.LoadAPIServer(write(t, t.TempDir(), "api.yaml", "provisioner: {kind: exec}\ntls: {key: a}\n"), nil)
 	for _, want := range []string{"file: must be set", "provisioner.exec: must be set", "tls.cert: must be set together with tls.key"} {

@@ -159,7 +159,7 @@ func (c Config) CheckBeside(other Config) error {
 	}
 	names, addresses := c.claims()
 	otherNames, otherAddresses := other.claims()
-	// Setup changes the owner of everything in an agent's data_dir.
+	// Nothing may be inside another instance's data_dir, because setup chowns that recursively.
 	inData := func(a, b claim) bool {
 		return b.key == "data_dir" && strings.HasPrefix(filepath.Clean(a.value), filepath.Clean(b.value)+"/")
 	}

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// settingComment is a setting that the samples show commented out; prose has a
-// space after its #.
+// settingComment matches a commented-out setting in a sample. Unlike prose, it has no space after
+// #.
 var settingComment = regexp.MustCompile(`(?m)^( *)#(\w+:)`)
 
 func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
@@ -19,7 +19,7 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 		file    string
 		into    any
 		want    any
-		choices []string // of settings that exclude others, those to leave out
+		choices []string // mutually exclusive settings to remove
 	}{
 		{"agent.yaml", new(Config), Default(), []string{"locale:", "encoding:", "data_checksums:",
 			"pgdata:", "tablespace_dirs:", "clone_command:", "clone_from:", "file:", "unit:", "exec:", "services:"}},
@@ -33,7 +33,7 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			// As it stands, it changes nothing.
+			// Loading the unmodified sample leaves all defaults unchanged.
 			got := reflect.New(reflect.TypeOf(test.want))
 			got.Elem().Set(reflect.ValueOf(test.want))
 			if _, err := load(got.Interface(), path, nil); err != nil {
@@ -43,7 +43,8 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 				t.Errorf("the sample is\n%s\nthe defaults are\n%s", a, b)
 			}
 
-			// Uncommented, every key is there and means what it shall.
+			// With its settings uncommented, the sample has every key. In agent.yaml, each key is
+			// explained.
 			all := settingComment.ReplaceAllString(string(raw), "$1$2")
 			s, origin := schemaOf(reflect.TypeOf(test.want)), map[string]place{}
 			set := func(key string, _ any, at place) { origin[key] = at }
@@ -63,7 +64,8 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 				}
 			}
 
-			// Uncommented and with choices made, it is a configuration that runs.
+			// Without the mutually exclusive settings, the uncommented sample is a valid
+			// configuration.
 			for _, c := range test.choices {
 				all = regexp.MustCompile(`(?m)^ *`+c+`.*$`).ReplaceAllString(all, "")
 			}

@@ -171,7 +171,7 @@ func (c *checker) checkServicePair(s, other section) {
 	if s.Slot == other.Slot {
 		taken("slot", s.Slot)
 	}
-	// Otherwise it is reported as a port conflict.
+	// If neither service sets listen, the port check reports the duplicate address instead.
 	if s.Address == other.Address && s.Address != "" && s.Listen+other.Listen != "" {
 		taken("address", s.Address)
 	}

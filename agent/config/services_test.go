@@ -10,7 +10,7 @@ import (
 	"ferryman/model"
 )
 
-// shared is a node with three kinds of process of one database.
+// shared configures a node that runs three services of one database.
 const shared = `
 node: {name: n1}
 source: {file: /x}
@@ -51,15 +51,15 @@ func TestANodeRunsSeveralServices(t *testing.T) {
 			t.Errorf("slot %q: got %v, want the slots named", slot, err)
 		}
 	}
-	// What is shown can be loaded, and is the same.
+	// The printed configuration loads again with the same result.
 	again, err := config.Load(write(t, t.TempDir(), "agent.yaml", show(t, c)), nil)
 	if err != nil || show(t, again) != show(t, c) {
 		t.Errorf("got %v and\n%s\nwant\n%s", err, show(t, again), show(t, c))
 	}
 }
 
-// `database` is a list of one: the same service comes of either.
-func TestADatabaseIsAListOfOne(t *testing.T) {
+// A `database` section and a `services` list with one entry configure the same service.
+func TestDatabaseSectionEqualsSingleService(t *testing.T) {
 	t.Parallel()
 	for _, entry := range []string{"{engine: demodb, address: '127.0.0.1:2'}", "{engine: exec, exec: /e, slot: a, tier: data, address: 'n1:1'}"} {
 		const head = "node: {name: n1}\nsource: {file: /x}\n"
@@ -80,7 +80,7 @@ func TestADatabaseIsAListOfOne(t *testing.T) {
 	}
 }
 
-func TestServicesGetInEachOthersWay(t *testing.T) {
+func TestConflictingServicesAreRejected(t *testing.T) {
 	t.Parallel()
 	const head = "node: {name: n1}\nsource: {file: /x}\n"
 	exec := func(more string) string { return "  - {engine: exec, exec: /e, " + more + "}\n" }
@@ -130,8 +130,8 @@ func TestServicesGetInEachOthersWay(t *testing.T) {
 	}
 }
 
-// A list of a later file takes the place of an earlier one, as `join` does.
-func TestADropInHasTheList(t *testing.T) {
+// The `services` list of a drop-in replaces the list of an earlier file, as with `join`.
+func TestDropInReplacesServiceList(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := write(t, dir, "agent.yaml", shared)
@@ -142,7 +142,7 @@ func TestADropInHasTheList(t *testing.T) {
 	}
 }
 
-func TestTheExampleOfServices(t *testing.T) {
+func TestServicesExampleLoads(t *testing.T) {
 	t.Parallel()
 	c, err := config.Load("../../configs/services.yaml", nil)
 	if err != nil || len(c.All()) != 3 {

@@ -198,7 +198,6 @@ func (c *checker) source(s Source) {
 	}
 }
 
-// database validates the section of one service.
 func (c *checker) database(in string, d Database, witness bool) {
 	if witness {
 		c.witness(in, d)
@@ -255,7 +254,6 @@ const setOnWitness = "this key is set on a witness, which runs no database; remo
 // an address.
 var masterName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
-// sentinel validates the Sentinel endpoint.
 func (c *checker) sentinel(in string, d Database) {
 	if d.SentinelListen != "" {
 		c.address(in+".sentinel_listen", d.SentinelListen, true)
@@ -270,8 +268,8 @@ func (c *checker) sentinel(in string, d Database) {
 	}
 }
 
-// databaseListen requires host:port. An empty host means every address to some
-// databases, and none to others.
+// databaseListen requires both a host and a port, because databases disagree on whether an empty
+// host means all addresses or none.
 func (c *checker) databaseListen(in, v string) {
 	if v == "" {
 		return

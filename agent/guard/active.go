@@ -172,7 +172,6 @@ func (a *active) setNextAlarm() (state, error) {
 	return a.state, a.alarm.set(next)
 }
 
-// now returns the current state.
 func (a *active) now() state {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -72,7 +72,7 @@ func (c *gracefulFencer) keepConnected(ctx context.Context, s state) {
 	if now := Boottime(); c.looked > 0 && now-c.looked < keepAgain {
 		return
 	}
-	// Wait until the deadline: a busy server answers clients that are already waiting first.
+	// Do not time out before the deadline: a busy server first answers the clients already waiting.
 	ctx, cancel := context.WithTimeout(ctx, s.Deadline-Boottime())
 	defer cancel()
 	c.heard.CompareAndSwap(0, int64(Boottime()))
@@ -138,8 +138,8 @@ func (c *gracefulFencer) fence(ctx context.Context, s state) {
 }
 
 // sendAway disconnects clients so that they look up the primary again; otherwise their writes fail
-// until this host rejoins. It waits first, because clients would be sent back here until a new
-// primary exists. That takes longer with a long lease, so it disconnects them twice.
+// until this host rejoins. Until a new primary exists they would reconnect here, so sendAway waits
+// first. A failover takes longer with a long lease, so it disconnects them a second time.
 func (c *gracefulFencer) sendAway(ctx context.Context) {
 	for _, pause := range []time.Duration{3 * time.Second, 7 * time.Second} {
 		select {
@@ -196,8 +196,8 @@ func (c *gracefulFencer) closeToWrites(ctx context.Context, epoch uint64) (unmar
 	return unmarked, err
 }
 
-// stop is closeToWrites for an engine whose fence stops its server, or finds it stopped. Nothing is
-// killed: a shutdown that is under way has until the deadline.
+// stop is closeToWrites for an engine that fences by shutting its server down. The server may be
+// down already. stop kills nothing, so that a shutdown in progress can finish until the deadline.
 func (c *gracefulFencer) stop(ctx context.Context, epoch uint64) error {
 	in, err := c.engine.Status(ctx)
 	if in.Fenced && in.Epoch >= epoch && in.Role == model.RoleReplica && dbhooks.ClosedToWrites(in, err) == nil {

@@ -52,7 +52,7 @@ func (p *primary) startDatabase() {
 	p.Helper()
 	c, err := p.engine.Command(p.ctx, "")
 	must(p.T, err)
-	// With -race a program sleeps for a second before it ends, which is as long as a fence has.
+	// With -race a program sleeps for a second at exit, which would use up the time for a fence.
 	env := append(c.Env, "GORACE=atexit_sleep_ms=0")
 	must(p.T, p.sup.Start(p.ctx, systemd.Unit{Name: "db", Exec: c.Exec, Env: env, Dir: c.Dir}))
 	p.until("the database answers", func() bool { in, err := p.engine.Status(p.ctx); return err == nil && in.Running })
@@ -85,7 +85,7 @@ func (p *primary) writes() (n int, last time.Duration) {
 	}
 }
 
-// stays checks that the same process runs, is fenced at the epoch, and has all acknowledged writes.
+// stays checks that process pid still runs, is fenced at epoch, and has all acknowledged writes.
 func (p *primary) stays(pid int, epoch uint64, writes int) {
 	p.Helper()
 	var st guard.Status

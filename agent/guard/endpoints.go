@@ -102,7 +102,6 @@ func (o *clientEndpoints) applyTopology(t sentinel.Topology) {
 	o.told.Store(&t)
 }
 
-// handler returns the handler of the health endpoints.
 func (o *clientEndpoints) handler() http.Handler {
 	if o.Spec.Agent == "" {
 		return o.health.handler()

@@ -141,7 +141,7 @@ func (r *rig) arm(epoch uint64, deadline time.Duration) {
 	must(r.T, err)
 }
 
-// paired waits for the standby, and returns the pids of both.
+// paired waits until a standby is running, and returns the PIDs of both guards.
 func (r *rig) paired() (active, standby int) {
 	r.Helper()
 	r.until("a standby", func() bool {
@@ -318,7 +318,7 @@ func TestOldEpochsAreRefused(t *testing.T) {
 // While the marker cannot be written, every database process that starts is killed.
 func TestFenceWithoutMarker(t *testing.T) {
 	r := newRig(t)
-	must(t, os.WriteFile(r.spec.Marker, nil, 0o600)) // where the directory would be
+	must(t, os.WriteFile(r.spec.Marker, nil, 0o600)) // a file blocks the marker's directory
 	r.start()
 	deadline := soon()
 	r.arm(1, deadline)
@@ -435,7 +435,7 @@ func TestRestartedGuardFencesOverdueDatabase(t *testing.T) {
 	r.fenced(3)
 }
 
-func TestStateOfAnotherBoot(t *testing.T) {
+func TestStateFromEarlierBootIsIgnored(t *testing.T) {
 	r := newRig(t)
 	must(t, os.MkdirAll(r.spec.Dir, 0o700))
 	must(t, os.WriteFile(filepath.Join(r.spec.Dir, "state.json"), []byte(`{"boot":"another","epoch":9,"armed":true,"deadline":1}`), 0o600))
@@ -561,7 +561,7 @@ func TestWatchdog(t *testing.T) {
 	dir, err := os.MkdirTemp("", "guard") // a socket's path must be short
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	// A control group whose kill never returns.
+	// Simulate a cgroup whose kill never returns.
 	group := filepath.Join(dir, "group")
 	must(t, os.Mkdir(group, 0o755))
 	must(t, os.WriteFile(filepath.Join(group, "cgroup.procs"), nil, 0o644))
@@ -650,7 +650,7 @@ func TestHealthEndpointSurvivesGuardRestarts(t *testing.T) {
 			return resp.StatusCode == want
 		})
 	}
-	answers(200) // manual
+	answers(200) // manual failover needs no lease
 	deadline := guard.Boottime() + 4*time.Second
 	r.arm(1, deadline)
 	active, _ := r.paired()

@@ -169,8 +169,8 @@ func isReplica(in model.Instance, _ lease, args url.Values) (string, error) {
 	return "", nil
 }
 
-// isReadable also accepts a gracefully fenced primary, which has every write that it acknowledged
-// and may be the only readable node left.
+// isReadable passes replicas and the primary. It also passes a gracefully fenced primary, which has
+// every write that it acknowledged and may be the only readable node left.
 func isReadable(in model.Instance, l lease, args url.Values) (string, error) {
 	switch {
 	case in.Role == model.RoleReplica:
@@ -210,7 +210,7 @@ func (h *health) cachedStatus(ctx context.Context) (model.Instance, error) {
 		defer cancel()
 		in, err := h.queryStatus(ctx)
 		if err != nil && ctx.Err() == nil && !dbhooks.IsTimeout(err) && h.isRecordedPrimary() && h.processRuns() {
-			// The engine failed, not the server. Failing the check would take it out of service.
+			// The engine's code failed, not the server, so keep the primary in the load balancer.
 			return model.Instance{Running: true, Initialised: true, Role: model.RolePrimary,
 				Writable: true, Healthy: true, Epoch: h.topology().Epoch, Unobservable: err.Error()}, nil
 		}

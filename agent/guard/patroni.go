@@ -18,8 +18,8 @@ const (
 	// nearby is how long a replica's last known lag stays valid after it stops streaming, so that a
 	// failover does not drive readers away. Patroni records the primary's LSN at the same interval.
 	nearby = 10 * time.Second
-	// agentTime limits a request to the agent. These serve monitoring, which can wait longer than a
-	// load balancer.
+	// agentTime limits a request to the agent. Only the monitoring endpoints make such requests,
+	// and they can wait longer than a load balancer.
 	agentTime = 3 * time.Second
 	// maxLag is the default lag limit of the readiness check, in bytes.
 	maxLag = 1 << 20
@@ -277,7 +277,6 @@ func (p *patroni) liveness(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, r, http.StatusOK, struct{}{})
 }
 
-// failure is the body of an error response.
 type failure struct {
 	Reason string `json:"reason"`
 }

@@ -26,7 +26,8 @@ const (
 	unknown  = "unknown"
 )
 
-// reserve is the role and the state of the reserve of a major upgrade, which Patroni does not have.
+// reserve is the role and state of the node kept on the old major version. Patroni has no such
+// role.
 const reserve = "reserve"
 
 func stateOf(in model.Instance) string {

@@ -72,7 +72,7 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// like is likeness as a number: 40104.
+// like returns the emulated Patroni version as a number, such as 40104 for 4.1.4.
 func like() float64 {
 	n := 0
 	for part := range strings.SplitSeq(likeness, ".") {

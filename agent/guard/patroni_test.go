@@ -87,7 +87,7 @@ func (p *patroni) get(method, path string) *httptest.ResponseRecorder {
 	return w
 }
 
-func TestPatroniCodes(t *testing.T) {
+func TestPatroniStatusCodes(t *testing.T) {
 	t.Parallel()
 	held, none := lease{held: true, enforced: true}, lease{enforced: true}
 	told := func(sync int) sentinel.Topology {
@@ -152,7 +152,7 @@ func TestPatroniAPIWithoutAgent(t *testing.T) {
 }
 
 // A replica that lost its primary keeps its last known lag for a while.
-func TestPatroniKeepsReadersInAFailover(t *testing.T) {
+func TestPatroniReplicaCheckPassesDuringFailover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		in := replica

@@ -31,7 +31,7 @@ func (fenceable) Status(context.Context) (model.Instance, error) {
 
 // A renewal that arrives before the deadline counts, even if the in-place fence has begun: the
 // guard stays armed, so that the database can be made writable again.
-func TestRenewedDuringTheFence(t *testing.T) {
+func TestRenewalDuringFenceKeepsGuardArmed(t *testing.T) {
 	t.Parallel()
 	for _, renewed := range []bool{true, false} {
 		alarm, err := newAlarm()

@@ -52,7 +52,8 @@ func Tags(s model.NodeSettings) sentinel.Tags {
 	}
 }
 
-// TagsOf returns the tags of a member. The reserve of a major upgrade is excluded from everything.
+// TagsOf returns a member's tags. The node kept for rolling back a major upgrade gets every
+// exclusion.
 func TagsOf(s model.State, id model.NodeID) sentinel.Tags {
 	if s.Major.IsReserve(id) {
 		return sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}

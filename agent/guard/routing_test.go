@@ -43,7 +43,7 @@ func TestRouting(t *testing.T) {
 	}
 }
 
-func TestReserveFailsEveryCheck(t *testing.T) {
+func TestMajorUpgradeReserveFailsEveryHealthCheck(t *testing.T) {
 	t.Parallel()
 	for _, in := range []model.Instance{primary, replica} { // whatever its server says
 		in.Reserve = &model.ReserveStatus{}

@@ -135,5 +135,4 @@ func (s Spec) path() string   { return filepath.Join(s.Dir, "spec.json") }
 func (s Spec) socket() string { return filepath.Join(s.Dir, "guard.sock") }
 func (s Spec) log() string    { return filepath.Join(s.Dir, "guard.log") }
 
-// topology returns the path of the saved topology.
 func (s Spec) topology() string { return filepath.Join(s.Dir, "topology.json") }

@@ -10,7 +10,7 @@ import (
 const (
 	// readAgain is how often a standby reads the deadline that the active guard holds.
 	readAgain = 100 * time.Millisecond
-	// sweepAgain replaces it after the deadline, to catch processes forked during the last kill.
+	// sweepAgain is that interval after the deadline, to catch processes forked during a kill.
 	sweepAgain = 20 * time.Millisecond
 )
 

@@ -31,7 +31,7 @@ type state struct {
 	Armed    bool          `json:"armed"`    // the database will be fenced at Deadline
 	Deadline time.Duration `json:"deadline"` // nanoseconds of Boottime
 	// Fence is when the graceful fence begins. It is zero if the agent does not announce commands
-	// that enable writes; then only a kill is proof.
+	// that enable writes: one of them could undo the fence, so the database must be killed.
 	Fence    time.Duration `json:"fence,omitempty"`
 	Giving   bool          `json:"giving,omitempty"` // a command that enables writes may be running
 	Fenced   uint64        `json:"fenced"`           // the epoch that was fenced last

@@ -132,7 +132,7 @@ func TestFenceOfCrashedServerWithUnreadableData(t *testing.T) {
 	must(t, p.sup.Kill(p.ctx, "db"))
 	log, err := os.OpenFile(filepath.Join(p.spec.Database.Dir, "db", "log"), os.O_WRONLY, 0)
 	must(t, err)
-	_, err = log.WriteAt([]byte{0xff}, 9) // before other entries, so that it cannot be an unfinished end
+	_, err = log.WriteAt([]byte{0xff}, 9) // damage an early entry, which cannot pass for a torn last write
 	must(t, errors.Join(err, log.Close()))
 	if _, err := p.engine.Do(p.ctx, model.OpFence, model.Args{Epoch: 1}); err == nil {
 		t.Fatal("fence: got nil; the test shows nothing")

@@ -7,8 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// TestDue checks which events lead a hook from the last delivered state to the current one.
-func TestDue(t *testing.T) {
+// TestDueEventsFollowFromStateChanges checks which events lead a hook from the last delivered state to the current one.
+func TestDueEventsFollowFromStateChanges(t *testing.T) {
 	t.Parallel()
 	const primary, replica = model.RolePrimary, model.RoleReplica
 	at := func(role model.Role, change ...func(*Facts)) Facts {

@@ -37,9 +37,9 @@ type Config struct {
 	Log    *slog.Logger
 	// Env is added to the environment of the programs.
 	Env []string
-	// Confirmed reports whether the node knows at this moment that it has not been replaced as the
-	// primary. Facts cannot: they may be from before a partition or a suspension. If it is nil,
-	// there is no OnCheck.
+	// Confirmed reports whether the node is certain right now that it is still the primary. Facts
+	// are not enough, because they may predate a partition or a host suspension. If Confirmed is
+	// nil, OnCheck never runs.
 	Confirmed func() bool
 }
 
@@ -205,9 +205,9 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 	}
 	s.ahead.switchover = true
 	return func(ctx context.Context, limit time.Duration) {
-		// Most of the time goes to hooks that drain clients. The loss of the role is then reported
-		// while the database is still the primary, so that whatever follows the role, such as a
-		// virtual IP, leaves this node before it appears on another.
+		// Give most of the time to hooks that drain clients. Then report the loss of the primary
+		// role before it happens, so that hooks remove a virtual IP from this node before another
+		// node adds it.
 		began := time.Now()
 		t.awaitHooks(ctx, s, limit*4/5, true)
 		t.mu.Lock()

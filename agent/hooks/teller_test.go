@@ -146,7 +146,7 @@ func TestInterruptedHookIsRerun(t *testing.T) {
 	hook := every(t, dir, "[ -e "+dir+"/free ] || { echo x >"+fifo+"; sleep 1000; }")
 	h := open(t, dir, nil, hook)
 	h.See("db", facts(model.RolePrimary, 3))
-	if _, err := os.ReadFile(fifo); err != nil { // it runs
+	if _, err := os.ReadFile(fifo); err != nil { // blocks until the hook is running
 		t.Fatal(err)
 	}
 	h.stop()
@@ -177,7 +177,7 @@ func TestFailingHooksAreReported(t *testing.T) {
 			h := open(t, dir, nil, bad, every(t, dir, ""))
 			h.is(facts(model.RolePrimary, 3))
 			h.want("on_role_change primary orders")
-			h.is(facts(model.RolePrimary, 3)) // it is not tried again
+			h.is(facts(model.RolePrimary, 3)) // the failed hook is not retried
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			if len(h.failed) != 1 || !strings.Contains(h.failed[0], test.say) || len(h.failed[0]) > 5000 {
@@ -199,7 +199,7 @@ func TestRoleLostWhileHookRuns(t *testing.T) {
 	hook.Timeout = model.Duration(long)
 	h := open(t, dir, nil, hook)
 	h.See("db", facts(model.RolePrimary, 3))
-	if _, err := os.ReadFile(fifo); err != nil { // it runs
+	if _, err := os.ReadFile(fifo); err != nil { // blocks until the hook is running
 		t.Fatal(err)
 	}
 	h.is(facts(model.RoleReplica, 0))
@@ -264,7 +264,7 @@ func TestBeforeSwitchoverHook(t *testing.T) {
 	})
 }
 
-func TestCheck(t *testing.T) {
+func TestOnCheckHook(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	good := script(t, filepath.Join(dir, "good"), "")

@@ -412,8 +412,8 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 	m := material{authorities: authorities, peer: peer}
 	cluster, err := caCluster(authorities[0])
 	if errors.Is(err, ErrNotANode) {
-		// An external CA is not bound to one cluster. A node that joined by token has that CA's
-		// certificate, but a self-signed one of its own.
+		// The CA is external, so it names no cluster. The node's certificate is external too,
+		// unless the node joined by token and signed it itself.
 		cluster, m.foreign, err = peer.Cluster, !signsItself(pair.Leaf), nil
 	}
 	if err != nil {

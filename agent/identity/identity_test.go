@@ -289,7 +289,7 @@ func TestOpenErrorsNameTheProblem(t *testing.T) {
 	}
 }
 
-func TestExpiredOpensWithAWarning(t *testing.T) {
+func TestExpiredCertificateOpensWithWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	writeNode(t, newCA(t, "orders"), dir, "n1", expired)

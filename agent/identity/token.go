@@ -139,7 +139,7 @@ const (
 	Host  = "host"
 )
 
-// SecretsKey returns a key for Proof that cannot be derived from the hash that the cluster stores.
+// SecretsKey returns the Proof key for fetching secrets. It cannot be derived from the stored Hash.
 func (t Token) SecretsKey() string {
 	mac := hmac.New(sha256.New, t.secret[:])
 	mac.Write([]byte("secrets"))

@@ -16,7 +16,7 @@ func TestTokenRoundTrip(t *testing.T) {
 	ca := newCA(t, "orders")
 	token := identity.NewToken(ca)
 	printed := token.Encode()
-	got, err := identity.ParseToken("\ufeff " + printed + "\r\n") // as an editor of Windows saves it
+	got, err := identity.ParseToken("\ufeff " + printed + "\r\n") // as a Windows editor saves it
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestTokenRoundTrip(t *testing.T) {
 	}
 }
 
-func TestTokenKeepsItsSecret(t *testing.T) {
+func TestPrintingTokenHidesSecret(t *testing.T) {
 	t.Parallel()
 	token := identity.NewToken(newCA(t, "orders"))
 	secret := strings.Split(token.Encode(), ".")[2]
@@ -113,7 +113,8 @@ func TestTokenPinsTheCA(t *testing.T) {
 	if _, _, clientErr := handshake(t, newNode(t, namesake, "n1", time.Hour).ServerConfig(), token.ClientConfig()); !errors.Is(clientErr, identity.ErrUntrusted) {
 		t.Errorf("another CA: %v, want ErrUntrusted", clientErr)
 	}
-	// An impostor that presents the true CA after a certificate of its own making.
+	// An impostor presents the real CA certificate after a node certificate that this CA did not
+	// sign.
 	impostor := newNode(t, namesake, "n1", time.Hour).ServerConfig()
 	cert, err := impostor.GetCertificate(nil)
 	if err != nil {

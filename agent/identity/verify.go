@@ -109,8 +109,8 @@ func options(authorities, chain []*x509.Certificate, at time.Time, usage x509.Ex
 // is no path to a root. Of several paths it uses the one that lasts longest.
 func earliestExpiringCA(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
 	leaf := chain[0]
-	// An expired certificate verifies only at an earlier time, when a since-renewed CA certificate
-	// was not yet valid. Try both.
+	// Verify at two times: an expired certificate passes only at its start date, and one whose CA
+	// has since been renewed passes only now.
 	for _, at := range []time.Time{time.Now(), leaf.NotBefore} {
 		paths, _ := leaf.Verify(options(authorities, chain, at, x509.ExtKeyUsageAny))
 		for _, path := range paths {

@@ -13,9 +13,9 @@ var transactionLocks = []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lo
 // ManagerIsBusy reports whether the host's package manager is known to be changing packages.
 func ManagerIsBusy() bool { return anyLocked(transactionLocks) }
 
-// anyLocked reports whether one of the files has a write lock. Only root may open them, so it reads
-// the kernel's list. It compares only inode numbers, because stat reports another device than that
-// list on btrfs and overlayfs.
+// anyLocked reports whether one of the files has a write lock. It reads /proc/locks, because only
+// root may open the files. It compares only inode numbers, because stat and /proc/locks report
+// different devices on btrfs and overlayfs.
 func anyLocked(paths []string) bool {
 	locks, _ := os.ReadFile("/proc/locks")
 	for _, path := range paths {

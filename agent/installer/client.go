@@ -58,7 +58,7 @@ func (c Client) runRequest(ctx context.Context, verb Verb, key string, p model.P
 	r := NewRequest(verb, key, p)
 	document := c.Envelope()
 	if len(document) == 0 {
-		// Without signatures, a desired state with just this release is enough.
+		// Signing is off, so the installer accepts a minimal desired state that lists this release.
 		raw, err := json.Marshal(model.Document{Nodes: 1, Releases: map[string]model.Release{key: {Package: &p}}})
 		if err != nil {
 			return err

@@ -66,8 +66,8 @@ func (r Root) checkUnshared(ctx context.Context, p model.Package) error {
 	return nil
 }
 
-// mayShare reports whether a database of the instance other may use a package that the instance own
-// requests. Only that instance's agent knows whether it runs a release tarball instead.
+// mayShare reports whether the instance other may run a package that the instance own requests. It
+// errs toward true, because only other's agent knows whether it runs a release tarball instead.
 func mayShare(own, other config.Config, name string) bool {
 	for _, a := range own.All() {
 		for _, b := range other.All() {

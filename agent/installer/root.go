@@ -123,8 +123,8 @@ func (r Root) do(ctx context.Context, req Request) error {
 		manager, err = r.Manager()
 	}
 	if err != nil {
-		// Only the package manager can blame the release. Missing permissions or setup on this host
-		// are retried until the operator fixes them.
+		// Missing permissions or setup are the host's fault, so the step is retried until the
+		// operator fixes them. Only the package manager's errors count against the release.
 		return install.NotReady{Err: err}
 	}
 	if req.Verb == Stage {
@@ -197,8 +197,8 @@ type trustRecord struct {
 	Cluster string `json:"cluster"`
 }
 
-// signed finds the package in this signed desired state, which must not be older than the last one,
-// or in an earlier one.
+// signed verifies the desired state raw, which must not be older than the last one verified. It
+// returns the requested package if raw or an earlier verified desired state lists it.
 func (r Root) signed(req Request, raw []byte, keys source.Keys) (p model.Package, keep int, err error) {
 	path := filepath.Join(r.State, "trust.json")
 	var known trustRecord

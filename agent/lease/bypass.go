@@ -28,7 +28,7 @@ func (h *Holder) Bypass() (done func()) {
 }
 
 // GuardedStatus is like Status, but returns nil from the start of a Bypass until the guard has been
-// armed after its end. The leader enforces the lease on the strength of this status.
+// armed after its end. The leader begins to enforce the lease only once this status shows it.
 func (h *Holder) GuardedStatus() *model.LeaseStatus {
 	h.mu.Lock()
 	b := h.bypasses

@@ -63,7 +63,7 @@ func (cs *Confirmations) Deadline(s model.State, voters []model.NodeID) time.Dur
 			votes = append(votes, deadline(id))
 		}
 	}
-	// Up to half of all voters may be silent, as they cannot commit anything by themselves.
+	// Up to half of the voters need not confirm, as they cannot commit anything by themselves.
 	slices.Sort(votes)
 	needed = append(needed, votes[min(len(votes), len(voters)/2):]...)
 	for id, m := range s.Members {
@@ -103,7 +103,7 @@ func (h *Holder) extend(ctx context.Context, want Wanted, limit time.Duration) b
 	if h.cfg.Failsafe == nil {
 		return false
 	}
-	// In this order, every confirmation that counts was given while the lease was running.
+	// Read the confirmations before checking the lease, so that all of them predate its expiry.
 	until := h.cfg.Failsafe(want.Epoch)
 	h.mu.Lock()
 	current, length := h.until, h.length

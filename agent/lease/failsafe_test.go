@@ -27,8 +27,8 @@ type simReplica struct {
 	id      model.NodeID
 	rate    float64
 	promise *Promise
-	stopped bool // the guard confirms
-	silent  bool // partitioned, or it hears a leader
+	stopped bool // its agent is stopped, so the guard sends the confirmations
+	silent  bool // sends no confirmations: it is partitioned or has a leader
 }
 
 // failsafeWorld is a primary without a leader, and replicas that answer a failover's survey at the
@@ -187,7 +187,7 @@ func TestFailsafeSimulationCatchesPlantedBugs(t *testing.T) {
 	}
 }
 
-func TestFailsafeNeedsWitnessesOnlyForTheVoteCount(t *testing.T) {
+func TestFailsafeCountsWitnessesOnlyAsVoters(t *testing.T) {
 	type ids = []model.NodeID
 	for _, tt := range []struct {
 		members, confirm ids

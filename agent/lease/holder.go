@@ -219,8 +219,8 @@ func (h *Holder) whileWanted(ctx context.Context, want Wanted) (context.Context,
 	return ctx, func() { cancel(); watching.Wait() }
 }
 
-// running returns the length of the current lease. A longer wanted length sets the renewal interval
-// only once it has been granted.
+// running returns the lease length on which the renewal interval is based. A longer wanted length
+// counts only once it has been granted.
 func (h *Holder) running(want Wanted) model.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -16,13 +16,13 @@ import (
 	"ferryman/model"
 )
 
-// counted is a guard that counts how often it was let go.
+// counted is a guard that counts the calls of Disarm and Given.
 type counted struct {
 	*fake.Guard
 	mu      sync.Mutex
 	disarms int
 	givens  int
-	silent  bool // it does not answer
+	silent  bool // Check hangs
 }
 
 func (g *counted) Check(ctx context.Context) error {
@@ -55,8 +55,8 @@ func (g *counted) letGo() int {
 	return g.disarms
 }
 
-// beside is what a holder stands beside: its node's state, the leader, a guard,
-// a database. It outlives the holder, as a host does its agent.
+// beside simulates a holder's surroundings: its node's state, the leader, the guard and the
+// database. It outlives the holder, as a host outlives its agent.
 type beside struct {
 	t     *testing.T
 	began time.Time
@@ -65,18 +65,18 @@ type beside struct {
 	mu      sync.Mutex
 	want    lease.Wanted
 	moved   chan struct{}
-	takes   time.Duration   // a request
-	grants  time.Duration   // zero: no leader answers
-	asked   []time.Duration // when
-	unsafe  int             // how often the database is still seen to accept writes
-	checked int             // for that
+	takes   time.Duration   // duration of a renewal request
+	grants  time.Duration   // granted lease length; zero if there is no leader
+	asked   []time.Duration // times of the renewal requests
+	unsafe  int             // number of Safe calls that find the database writable
+	checked int             // number of Safe calls so far
 	expired []uint64
-	silent  bool          // it does not say whether it accepts writes
-	due     time.Duration // when the next turn was to begin, at the latest
-	late    time.Duration // how much later one ended, at most
+	silent  bool          // Safe hangs
+	due     time.Duration // latest start of the loop's next iteration
+	late    time.Duration // longest overrun of due so far
 }
 
-// newBeside has a leader that grants what is wanted. It lives in a bubble.
+// newBeside returns a fixture whose leader grants the wanted lease. Call it in a synctest bubble.
 func newBeside(t *testing.T, want lease.Wanted) *beside {
 	b := &beside{t: t, began: time.Now(), want: want, grants: want.Length.Std(), moved: make(chan struct{})}
 	b.guard = &counted{Guard: &fake.Guard{Clock: b.now, Kill: func(uint64) {}}}
@@ -86,7 +86,7 @@ func newBeside(t *testing.T, want lease.Wanted) *beside {
 
 func (b *beside) now() time.Duration { return time.Since(b.began) }
 
-// set changes something, and tells whoever waits for the state.
+// set applies change and notifies the holder of a state change.
 func (b *beside) set(change func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,7 +95,7 @@ func (b *beside) set(change func()) {
 	b.moved = make(chan struct{})
 }
 
-// agent runs a holder until it ends, or the test does.
+// agent runs a holder until end is called or the test finishes.
 func (b *beside) agent() (h *lease.Holder, end func()) {
 	h = lease.NewHolder(lease.Config{
 		Clock: b.now,
@@ -158,7 +158,7 @@ func (b *beside) agent() (h *lease.Holder, end func()) {
 	return h, end
 }
 
-// after lets time pass, and all that it brings.
+// after advances virtual time by d and waits until all goroutines are blocked.
 func after(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -176,14 +176,14 @@ func (b *beside) ends() []uint64 {
 	return slices.Clone(b.expired)
 }
 
-// looks is how often the database was asked whether it accepts writes.
+// looks returns how often the database was asked whether it accepts writes.
 func (b *beside) looks() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.checked
 }
 
-// wanted is a lease of epoch 3.
+// wanted returns a lease of epoch 3 with the given length.
 func wanted(length time.Duration) lease.Wanted {
 	return lease.Wanted{Known: true, Epoch: 3, Length: model.Duration(length)}
 }
@@ -194,7 +194,7 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 	synctest.Test(t, f)
 }
 
-func TestAHolderCountsFromSending(t *testing.T) {
+func TestLeaseIsTimedFromTheRequest(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		b.takes = time.Second
@@ -207,7 +207,7 @@ func TestAHolderCountsFromSending(t *testing.T) {
 		if got := h.Status(); got == nil || *got != (model.LeaseStatus{Epoch: 3, Length: model.Duration(10 * time.Second)}) {
 			t.Errorf("got %+v, want the lease of epoch 3 for 10s", got)
 		}
-		end := 10*time.Second - model.Allowance(10*time.Second) // from the beginning, when it was asked for
+		end := 10*time.Second - model.Allowance(10*time.Second) // counted from the request, not the reply
 		after(end - time.Second - time.Millisecond)
 		if h.Status() == nil || b.guard.Kills() != 0 {
 			t.Errorf("it ended before %v, and the guard killed %d times", end, b.guard.Kills())
@@ -219,7 +219,7 @@ func TestAHolderCountsFromSending(t *testing.T) {
 	})
 }
 
-func TestAHolderAsksForNothingWithoutItsGuard(t *testing.T) {
+func TestNoLeaseIsRequestedWhileGuardIsDown(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		b.guard.Die()
@@ -239,8 +239,8 @@ func TestAHolderAsksForNothingWithoutItsGuard(t *testing.T) {
 	})
 }
 
-// The guard dies under a lease: no other is asked for, and the agent ends the database itself.
-func TestALeaseEndsWithItsGuard(t *testing.T) {
+// If the guard dies, the holder stops renewing, and calls Config.Expired when the lease expires.
+func TestLeaseIsNotRenewedAfterGuardDies(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		h, _ := b.agent()
@@ -254,7 +254,7 @@ func TestALeaseEndsWithItsGuard(t *testing.T) {
 	})
 }
 
-func TestAGrantThatComesTooLateIsNone(t *testing.T) {
+func TestGrantThatArrivesExpiredIsNotHeld(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		b.takes, b.grants = 2*time.Second, time.Second
@@ -266,13 +266,13 @@ func TestAGrantThatComesTooLateIsNone(t *testing.T) {
 		if p := h.Problem(); !strings.Contains(p, "took longer than that to arrive") {
 			t.Errorf("it says %q", p)
 		}
-		if b.guard.Kills() != 1 { // it is armed before anybody looks at the time
+		if b.guard.Kills() != 1 { // the guard is armed before the holder notices the delay
 			t.Errorf("the guard killed %d times, want once", b.guard.Kills())
 		}
 	})
 }
 
-func TestALeaseThatRanOutSaysWhyAndWhatToDo(t *testing.T) {
+func TestExpiredLeaseReportsCauseAndRemedy(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(5*time.Second))
 		h, _ := b.agent()
@@ -295,7 +295,7 @@ func TestALeaseThatRanOutSaysWhyAndWhatToDo(t *testing.T) {
 	})
 }
 
-func TestAHolderPaces(t *testing.T) {
+func TestRenewalIntervals(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name          string
@@ -334,7 +334,7 @@ func TestAHolderPaces(t *testing.T) {
 	}
 }
 
-func TestAHolderEndsAnAttemptAtWhatIsNotWantedAnyMore(t *testing.T) {
+func TestRenewalIsCancelledWhenWantedLeaseChanges(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(time.Minute))
 		b.takes = time.Hour
@@ -351,7 +351,7 @@ func TestAHolderEndsAnAttemptAtWhatIsNotWantedAnyMore(t *testing.T) {
 	})
 }
 
-func TestAHolderDoesNotWaitAsLongAsALongLeaseAllows(t *testing.T) {
+func TestRenewalTimeoutIsCappedForLongLease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(time.Minute))
 		b.takes = time.Hour
@@ -364,8 +364,8 @@ func TestAHolderDoesNotWaitAsLongAsALongLeaseAllows(t *testing.T) {
 	})
 }
 
-// Whatever does not answer, the loop goes round.
-func TestAHolderTurnsInTime(t *testing.T) {
+// The holder's loop keeps iterating even if the database, the guard or the leader hangs.
+func TestHolderLoopContinuesWhenCallsHang(t *testing.T) {
 	for name, set := range map[string]func(*beside){
 		"a database that does not answer":                       func(b *beside) { b.want, b.silent = lease.Wanted{Known: true}, true },
 		"a guard that does not answer while nothing is wanted":  func(b *beside) { b.want, b.guard.silent = lease.Wanted{Known: true, Soon: true}, true },
@@ -389,9 +389,9 @@ func TestAHolderTurnsInTime(t *testing.T) {
 	}
 }
 
-// Before a leader has told the node what is committed, its state may be older
-// than what it knew: nothing is asked for, and nothing let go.
-func TestAHolderThatDoesNotKnowDoesNothing(t *testing.T) {
+// After a restart the node's state may be stale until a leader reports what is committed. Until
+// then the holder neither requests a lease nor disarms the guard.
+func TestHolderDoesNothingWhileStateIsStale(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, lease.Wanted{})
 		if err := b.guard.Arm(t.Context(), 3, time.Minute); err != nil {
@@ -409,8 +409,8 @@ func TestAHolderThatDoesNotKnowDoesNothing(t *testing.T) {
 	})
 }
 
-// That the state is known is told by nobody when it did not change.
-func TestAHolderLearnsByItselfThatItKnows(t *testing.T) {
+// Wanted.Known can become true without a state change notification, so the holder must poll it.
+func TestHolderPollsUntilStateIsKnown(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(time.Second))
 		b.want.Known = false
@@ -426,7 +426,7 @@ func TestAHolderLearnsByItselfThatItKnows(t *testing.T) {
 	})
 }
 
-func TestAHolderLetsGoOnceTheDatabaseIsSeenSafe(t *testing.T) {
+func TestGuardIsDisarmedOnlyAfterDatabaseIsReadOnly(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		h, _ := b.agent()
@@ -450,8 +450,8 @@ func TestAHolderLetsGoOnceTheDatabaseIsSeenSafe(t *testing.T) {
 	})
 }
 
-// An agent that comes anew cannot know whether its guard is armed.
-func TestAHolderLetsGoOnceAfterItsStart(t *testing.T) {
+// A restarted agent does not know whether its guard is armed, so it disarms the guard once.
+func TestGuardIsDisarmedAtStartIfNoLeaseIsWanted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, lease.Wanted{Known: true})
 		if err := b.guard.Arm(t.Context(), 3, time.Minute); err != nil {
@@ -464,7 +464,7 @@ func TestAHolderLetsGoOnceAfterItsStart(t *testing.T) {
 	})
 }
 
-func TestALongerLeaseIsAskedForAtOnce(t *testing.T) {
+func TestLongerLeaseIsRequestedImmediately(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := newBeside(t, wanted(10*time.Second))
 		h, _ := b.agent()
@@ -475,7 +475,7 @@ func TestALongerLeaseIsAskedForAtOnce(t *testing.T) {
 		if got := h.Status(); b.requests() != asked+1 || got == nil || got.Length != model.Duration(time.Minute) {
 			t.Errorf("%d more requests, held %+v; want one, and a minute", b.requests()-asked, got)
 		}
-		b.set(func() {}) // what does not concern the lease
+		b.set(func() {}) // a state change that does not affect the lease
 		synctest.Wait()
 		if b.requests() != asked+1 {
 			t.Errorf("another request for nothing")
@@ -483,9 +483,8 @@ func TestALongerLeaseIsAskedForAtOnce(t *testing.T) {
 	})
 }
 
-// The agent ends and comes again, on a host whose guard and database go on.
-// A longer lease is wanted in the moment in which the leader is another one, or
-// does not answer: what runs is the shorter one, which sets the pace.
+// A longer lease is wanted while the leader is changing or not responding. Until it is granted, the
+// holder keeps renewing at the pace of the shorter lease that it holds.
 func TestAShorterLeaseIsKeptUntilTheLongerOneIsGranted(t *testing.T) {
 	for _, takes := range []time.Duration{0, time.Hour} {
 		t.Run(takes.String(), func(t *testing.T) {
@@ -505,7 +504,7 @@ func TestAShorterLeaseIsKeptUntilTheLongerOneIsGranted(t *testing.T) {
 	}
 }
 
-func TestAHolderThatComesBack(t *testing.T) {
+func TestAgentRestartKillsDatabaseOnlyIfLeaseExpires(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name  string

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// rules returns the pg_hba.conf lines that Patroni keeps rewriting or, failing that, those that it
-// wrote once at bootstrap. lines is nil if neither is known.
+// rules returns the pg_hba.conf lines that Patroni manages (written is true) or, failing that,
+// those that it wrote once at bootstrap. lines is nil if neither is known.
 func (v *conversion) rules() (lines *value, written bool) {
 	if v.pg.str("parameters", "hba_file")+v.live.str("postgresql", "parameters", "hba_file") != "" {
 		return nil, false
@@ -57,8 +57,8 @@ func (v *conversion) admission(user string) {
 	}
 }
 
-// access converts the lines that Patroni keeps rewriting. They go into the desired state, which
-// applies to all nodes.
+// access converts the pg_hba.conf lines that Patroni manages to database.access in the desired
+// state, which applies to all nodes.
 func (v *conversion) access(rules *value, file string) {
 	for _, r := range rules.items {
 		if line := strings.TrimSpace(r.text); strings.ContainsFunc(line, unprintable) {

@@ -191,9 +191,9 @@ func (v *conversion) partners() []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
-// dataDir uses the parent of PostgreSQL's data directory if that belongs to the database user, so
-// that a clone can be made next to the data. `ferryman setup` must not give that user any other
-// directory, such as /srv.
+// dataDir sets data_dir to the parent of PostgreSQL's data directory, so that a clone can be made
+// next to the data. It does so only below the database user's home, because `ferryman setup` gives
+// data_dir to that user, which would be wrong for a directory such as /srv.
 func (v *conversion) dataDir(db *doc) {
 	if v.data == "" {
 		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("This setting is not set. Set "+
@@ -361,7 +361,6 @@ func (v *conversion) hooks() *yaml.Node {
 	return all
 }
 
-// log converts the logging settings.
 func (v *conversion) log() *doc {
 	d := newDoc()
 	levels := map[string]string{"DEBUG": "debug", "WARNING": "warn", "WARN": "warn", "ERROR": "error",

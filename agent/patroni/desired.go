@@ -65,8 +65,8 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]model.No
 	}
 }
 
-// reportLocalCommits reports a synchronous_commit that does not wait for replicas. Patroni allows
-// it in synchronous mode, but the agents reject it, by which time Patroni has been stopped.
+// reportLocalCommits warns of a synchronous_commit that does not wait for replicas. Patroni allows
+// it in synchronous mode, but the agents would reject it only after Patroni has been stopped.
 func (v *conversion) reportLocalCommits() {
 	const name = "synchronous_commit"
 	value, shared := v.shared[name]

@@ -135,7 +135,7 @@ type conversion struct {
 	own    []setting
 	shared map[string]string // parameters of all nodes
 	sync   int
-	// rulesOfAll are the lines of pg_hba.conf.
+	// rulesOfAll are the pg_hba.conf lines for all nodes.
 	rulesOfAll  []string
 	members     map[string]*value // tags by node name; nil without Target.Members
 	createsRole bool

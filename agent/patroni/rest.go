@@ -151,7 +151,7 @@ var rules = []rule{
 		"(health_listen) has no settings other than its address."},
 	{"log", Needless, "This Patroni setting is not needed: the only logging settings are log.level and log.format."},
 
-	// These have a counterpart.
+	// These keys have a Ferryman equivalent.
 	{"synchronous_mode_strict", Needless, ""},
 	{"maximum_lag_on_failover", Needless, ""},
 	{"restapi.connect_address", Needless, ""}, {"log.level", Needless, ""}, {"log.type", Needless, ""},

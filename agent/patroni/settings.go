@@ -34,7 +34,7 @@ var pinned = []struct {
 	{"wal_level", "replica", 0}, {"wal_log_hints", "on", 0},
 }
 
-// kept lists parameters that are also pinned, but whose Patroni defaults are lower than Ferryman's.
+// kept lists parameters that are like pinned, except that Ferryman's higher defaults apply.
 var kept = []string{"wal_keep_size", "wal_keep_segments"}
 
 // owned lists the parameters that Ferryman manages itself and that the desired state must not set.

@@ -33,7 +33,7 @@ func (d *doc) put(key string, to *yaml.Node, comment string) {
 	d.Content = append(d.Content, name, to)
 }
 
-// str sets a key to a text, unless that is empty.
+// str sets key to a string, unless the string is empty.
 func (d *doc) str(key, to string) {
 	if to != "" {
 		d.put(key, scalar(to), "")

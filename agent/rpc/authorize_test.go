@@ -56,7 +56,7 @@ func TestNonMemberIsRefusedOnEveryMethod(t *testing.T) {
 		case "/ferryman.Peer/Enroll":
 			want = model.ErrUnavailable // open to all; the token decides
 		case "/ferryman.Peer/AddVoter", "/ferryman.Peer/DemoteVoter", "/ferryman.Peer/RemoveServer":
-			continue // the empty message is refused even before
+			continue // the empty request is refused before the handler sees it
 		}
 		if !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", method, err, want)

@@ -53,7 +53,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	}
 	node := nodeInfo{TLSInfo: info.(credentials.TLSInfo)}
 	if certs := node.State.PeerCertificates; len(certs) > 0 {
-		// The handshake has verified it.
+		// The handshake has already verified the certificate.
 		if node.peer, err = identity.ParsePeer(certs[0]); err != nil {
 			conn.Close()
 			return nil, nil, err
@@ -136,7 +136,7 @@ func (c clientCreds) ClientHandshake(
 		conn, err = awaitWelcome(ctx, conn)
 	}
 	if errors.Is(err, ErrUnauthenticated) && c.late != nil {
-		// The peer's TLS alert does not give the reason.
+		// The peer's TLS alert gives no reason, so check whether our certificate has expired.
 		if late := c.late(); late != nil {
 			err = fmt.Errorf("%w; %w", err, late)
 		}

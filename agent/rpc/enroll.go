@@ -135,7 +135,7 @@ func askToEnroll(ctx context.Context, token identity.Token, addresses []string, 
 			return reply, nil
 		}
 		failed = append(failed, err)
-		// Try another address only if no leader has decided.
+		// Try the next address only if the request did not reach a leader.
 		if !errors.Is(err, model.ErrUnavailable) && !errors.Is(err, model.ErrNotLeader) {
 			break
 		}

@@ -16,7 +16,7 @@ var FromStatus = fromStatus
 // ToStatus converts an error to a gRPC status.
 var ToStatus = toStatus
 
-// MayControl is the control socket's rule.
+// MayControl reports whether a process may use the control socket.
 func MayControl(uid, gid uint32, groups []uint32, self, socketGroup uint32) bool {
 	return process{uid, gid, groups}.mayControl(self, socketGroup)
 }

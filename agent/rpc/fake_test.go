@@ -143,8 +143,8 @@ func (b *backend) Discard(_ context.Context, req rpc.DiscardRequest) error {
 	return fmt.Errorf("%w: %q", model.ErrInvalid, req.Paths)
 }
 
-// membership is a table of members; a Raft message of these tests is a struct
-// with the sender in it.
+// membership is a fake member table. In these tests, a Raft message is a struct that names its
+// sender.
 type membership struct {
 	mu       sync.Mutex
 	members  map[string]rpc.Node
@@ -228,8 +228,8 @@ func raftMessage(id, address string) *structpb.Struct {
 	}}
 }
 
-// raftService has the names and the shapes of Raft's transport, and remembers
-// what reached it.
+// raftService imitates the gRPC methods of Raft's transport and records the messages that it
+// receives.
 type raftService struct {
 	mu   sync.Mutex
 	seen []*structpb.Struct
@@ -283,7 +283,7 @@ func (r *raftService) register(reg grpc.ServiceRegistrar) {
 	}, r)
 }
 
-// world is a served node, n1 of the cluster "orders", and its state.
+// world is the running server of node n1 in the cluster "orders", with its state.
 type world struct {
 	ca         *identity.CA
 	backend    *backend

@@ -33,7 +33,7 @@ type Membership interface {
 
 const (
 	raftPrefix = "/RaftTransport/"
-	// Its first message names the sender; the data that follow do not.
+	// In this stream, only the first message names the sender.
 	raftSnapshot = raftPrefix + "InstallSnapshot"
 )
 

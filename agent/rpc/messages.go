@@ -30,7 +30,7 @@ type StepRef struct {
 	Step  uint64 `json:"step"`
 	Index uint64 `json:"index"` // the log index that holds the intent
 	Term  uint64 `json:"term"`  // the caller's
-	// Told is the result of the step's After, if it has not been committed yet.
+	// Told is the result of the preceding step (Step.After), if that is not committed yet.
 	Told *model.Place `json:"told,omitempty"`
 }
 
@@ -82,7 +82,7 @@ type JoinRequest struct {
 type JoinReply struct {
 	Cluster string `json:"cluster"`
 	Members []Node `json:"members"`
-	// Index is a Raft index from which the replicated state lists these members. Older agents send
+	// Index is a Raft index at which the replicated state lists these members. Older agents send
 	// zero.
 	Index uint64 `json:"index,omitempty"`
 	// Joined is set if the node is now a member. Otherwise the node retries.

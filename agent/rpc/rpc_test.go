@@ -22,7 +22,7 @@ import (
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-func TestCallsCarryTheirMessages(t *testing.T) {
+func TestCallsDeliverRequestsAndReplies(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	c, ctx := w.client(t, w.node(t, "n2")), testContext(t)

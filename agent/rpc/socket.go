@@ -40,7 +40,7 @@ func ListenControl(path string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("control socket: %w", err)
 	}
-	// Other users could connect before this, but socketCreds would reject them.
+	// Other users could connect before the chmod, but socketCreds would reject them.
 	if err := os.Chmod(path, 0o660); err != nil {
 		ln.Close()
 		return nil, fmt.Errorf("control socket: %w", err)

@@ -154,7 +154,7 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
-	// Only a preparation checks that the owner of the second repository is down.
+	// Only a prepare step may take the second repository, as only it checks that the owner is down.
 	job.Second, job.TakeOver = args.Second, job.TakeOver && (!args.Second || s.Op == model.OpBackupPrepare)
 	state := r.replicatedState()
 	if b := state.BackupSet(args.Second); b != nil {
@@ -179,15 +179,14 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	return w, job, nil
 }
 
-// wasBootstrappedFromOwnRepository reports whether the cluster's database came from the repository
-// that it uses now.
+// wasBootstrappedFromOwnRepository reports whether the cluster's database was restored from the
+// repository that it now backs up to.
 func wasBootstrappedFromOwnRepository(s model.State) bool {
 	p, r := s.BackupPolicy(), s.Restore
 	return r != nil && r.Bootstrap && r.Restored != nil && !r.Began.Before(s.Backups.Since) &&
 		p != nil && p.Bootstrap != nil && p.Bootstrap.Repository == nil
 }
 
-// replicatedState returns the zero value if the runner has no access to it.
 func (r *Runner) replicatedState() (s model.State) {
 	if r.deps.State != nil {
 		s = r.deps.State()
@@ -195,8 +194,8 @@ func (r *Runner) replicatedState() (s model.State) {
 	return s
 }
 
-// checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
-// Only a complete listing shows that there are no backups.
+// checkRepositoryIsUnused fails if a repository has backups or cannot be listed in full. This keeps
+// a cluster that replaces a lost one from creating and serving an empty database.
 func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s model.Step) error {
 	if err := r.checkHasNoBackups(ctx, s, false); err != nil || r.replicatedState().SecondBackups == nil {
 		return err
@@ -241,7 +240,7 @@ func (r *Runner) ServeBackup(ctx context.Context, s model.Step, stream io.ReadWr
 	if s.Args.Major != nil {
 		return r.serveMajor(ctx, s, stream)
 	}
-	// The step has the name of the caller's service, and each host chooses its own names.
+	// The step names the caller's service, which may have a different name on this host.
 	backedUp := slices.IndexFunc(r.watchers, func(w *watcher) bool { return w.svc.Backups != nil })
 	if args := s.Args.Backup; args != nil && backedUp >= 0 && r.watcher(args.Service) == nil {
 		local := *args
@@ -324,8 +323,8 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 	return model.Result{Backup: out, SetAside: setAside, Notes: notes}, err
 }
 
-// checkTakeOver fails if s would take the repository from a running cluster. A promotion does that
-// on purpose if its source is known to be demoted or down.
+// checkTakeOver fails if s would take the repository from a running cluster. A promoted standby
+// cluster skips the check if its source is known to be demoted or down.
 func (r *Runner) checkTakeOver(ctx context.Context, s model.Step, job dbhooks.BackupJob) error {
 	b := r.replicatedState().Backups
 	unproven := b != nil && !b.CheckOwnerFrom.IsZero() && !s.Since.Before(b.CheckOwnerFrom)
@@ -392,7 +391,7 @@ func restoreCopy(
 ) error {
 	var err error
 	_, plans := e.(restorePlanner)
-	// An engine with PointInTime reads the catalog itself.
+	// An engine with PointInTime chooses the backup itself, unless it cannot plan for the target.
 	if job.Target = target; !e.BackupTraits().PointInTime || target.IsExtended() && !plans {
 		if job, err = planFromCatalog(ctx, e, job, target); err != nil {
 			return err
@@ -408,8 +407,8 @@ func restoreCopy(
 	return nil
 }
 
-// restorePlanner is implemented by an engine that knows more about a target than the catalog shows.
-// Only such an engine is given a target that IsExtended: another might restore everything.
+// restorePlanner is an engine that can plan restores for which the catalog is not enough. Only such
+// an engine gets a target that IsExtended: others might ignore its limits and restore everything.
 type restorePlanner interface {
 	PlanRestore(context.Context, dbhooks.BackupJob) (dbhooks.BackupJob, error)
 }
@@ -492,7 +491,7 @@ func backupTraits(s Service) *model.BackupTraits {
 	return &traits
 }
 
-// lastingArchive returns a without the fields that change constantly.
+// lastingArchive returns the WAL archive status without the fields that change constantly.
 func lastingArchive(a *model.ArchiveStatus) *model.ArchiveStatus {
 	if a == nil {
 		return nil
@@ -500,8 +499,8 @@ func lastingArchive(a *model.ArchiveStatus) *model.ArchiveStatus {
 	return &model.ArchiveStatus{Error: a.Error, Dropped: a.Dropped, Altered: a.Altered}
 }
 
-// dropCatalogs removes the catalogs from recorded outcomes. They are large, and the leader has read
-// each before it plans the node's next backup step.
+// dropCatalogs removes the backup catalogs from recorded outcomes, because they are large. The
+// leader has read each catalog by the time that it plans the node's next backup step.
 func (b *journalState) dropCatalogs() {
 	for i := range b.Entries {
 		if result := &b.Entries[i].Outcome.Result; result.Backup != nil && result.Backup.Catalog != nil {

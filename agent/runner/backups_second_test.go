@@ -19,7 +19,7 @@ import (
 
 func onSecond(s model.Step) model.Step { s.Args.Backup.Second = true; return s }
 
-func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
+func TestHungRepositoryDoesNotBlockTheOtherRepository(t *testing.T) {
 	t.Parallel()
 	// Opening a pipe blocks like a hung mount, until the test opens its other end.
 	paths := map[bool]string{false: t.TempDir(), true: filepath.Join(t.TempDir(), "hung")}

@@ -72,7 +72,7 @@ func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
 	})
 }
 
-func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
+func TestHungBackupFailsAndBlocksOnlyBackupSteps(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		storage := make(chan struct{})
@@ -96,7 +96,7 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 	})
 }
 
-func TestBackupJobsCarryWhatTheClusterKnowsOfItsRepository(t *testing.T) {
+func TestBackupJobsIncludeRepositoryState(t *testing.T) {
 	t.Parallel()
 	used := model.State{Backups: &model.BackupState{Prepare: model.BackupAttempts{Step: 1}, Damaged: []string{"b0"}}}
 	restored := model.State{Backups: &model.BackupState{}, Accepted: &model.Accepted{},

@@ -102,7 +102,6 @@ func (b *journalState) forget(step uint64) {
 	b.Entries = slices.DeleteFunc(b.Entries, func(e entry) bool { return e.Step == step })
 }
 
-// service applies f to the selection of a service.
 func (b *journalState) service(slot string, f func(*selection)) {
 	s := b.Services[slot]
 	f(&s)

@@ -40,9 +40,9 @@ func (w *watcher) currentRelease() (install.Installed, error) {
 // manualUpgradeTime limits the wait for a package manager, which may be busy with something else.
 const manualUpgradeTime = 5 * time.Minute
 
-// awaitManualUpgrade waits while the package manager is at work and the service's package cannot be
-// started. A package's scripts stop the server during an upgrade. Asking the installer then would
-// keep the server down until the whole transaction ends, and would undo the upgrade.
+// awaitManualUpgrade waits while the package manager is running and the service's package is
+// unusable, as when an operator is upgrading it. Calling the installer then would undo that
+// upgrade, and keep the server down until the package manager's whole transaction ends.
 func (w *watcher) awaitManualUpgrade(ctx context.Context) error {
 	for end := time.Now().Add(manualUpgradeTime); w.r.deps.ManagerIsBusy() && time.Now().Before(end); {
 		_, unusable := w.currentRelease()

@@ -105,7 +105,7 @@ func TestFence(t *testing.T) {
 }
 
 // Without Kill, the database fences itself and keeps running.
-func TestAFenceWithoutKillAsksTheDatabase(t *testing.T) {
+func TestFenceWithoutKillLeavesDatabaseRunning(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

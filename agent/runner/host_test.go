@@ -148,7 +148,7 @@ func release(digit string) *model.Release {
 	return &model.Release{Archive: &model.Archive{URL: "https://example.com/" + digit, SHA256: strings.Repeat(digit, 64), Size: 1}}
 }
 
-// follower brings db up as a replica, by steps from id on.
+// follower runs the steps that start db as a replica, numbering them from id.
 func (a agent) follower(t *testing.T, id uint64) uint64 {
 	t.Helper()
 	a.must(t, step(id, model.OpStart, model.Args{}))

@@ -107,7 +107,6 @@ func (j *journal) snapshot() journalState {
 	return j.state.clone()
 }
 
-// write saves the current state to disk.
 func (j *journal) write() error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -120,7 +119,7 @@ const writeRetryInterval = 10 * time.Second
 // writeDelay is how long writeLater waits. Most switchovers are over by then.
 const writeDelay = time.Second
 
-// writeLater schedules a write, unless another one saves the state first.
+// writeLater schedules a write after writeDelay. Any earlier write cancels it.
 func (j *journal) writeLater() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -198,7 +197,6 @@ func (j *journal) problems() []string {
 	return out
 }
 
-// outcomes calls journalState.outcomes.
 func (j *journal) outcomes(n int) []model.Outcome {
 	j.mu.Lock()
 	defer j.mu.Unlock()

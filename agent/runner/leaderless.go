@@ -12,9 +12,9 @@ import (
 // and also separates the attempts.
 const leaderlessDelay = 10 * time.Second
 
-// restartWithoutLeader restarts a crashed service while there is no leader, as the vendor's unit
-// would with Restart=on-failure. It applies only to engines with roles: such a database decides by
-// itself which processes may serve, and keeps serving when the agents have no quorum.
+// restartWithoutLeader restarts a crashed service while there is no leader, like systemd's
+// Restart=on-failure. It applies only to engines with roles, such as NDB, which decide for
+// themselves which processes may serve and keep serving when the agents have no quorum.
 func (w *watcher) restartWithoutLeader(ctx context.Context) {
 	since := time.Now()
 	for len(w.svc.Engine.Traits().Roles) > 0 && pause(ctx, wait.Tick(tendEvery)) == nil {

@@ -67,9 +67,9 @@ func (r *Runner) switchAgent(ctx context.Context, s model.Step) (effect, error) 
 	return effect{}, r.deps.Store.Try(ctx, in.Engine, in.Version, in.SHA256, s.ID, limit.Std())
 }
 
-// Prove records the progress of an unconfirmed upgrade of this agent. The release has arrived when
-// this node's update is over, which the leader decides only after the agent has caught up. It is
-// confirmed when all agents run that version.
+// Prove records the progress of an unconfirmed upgrade of this agent. The release counts as arrived
+// once the leader has finished this node's update, which requires the agent to have caught up. It
+// counts as confirmed once all agents run that version.
 func (r *Runner) Prove(self model.NodeID, s model.State) error {
 	t, err := r.deps.Store.Trial(model.AgentEngine)
 	if err != nil || !t.Open() || t.Digest() != r.deps.Release || s.LastStep < t.Step || s.Rollout == nil {
@@ -106,9 +106,9 @@ func (r *Runner) exit(s model.Step) (effect, error) {
 	}, nil
 }
 
-// Depart makes a node leave that is no longer a member and so cannot receive a step. A node may do
-// this without the leader, because it only stops its own services. Depart does not wait, so call it
-// until the agent exits: one call returns the error of a failed attempt, and the next one retries.
+// Depart stops the services of a node that is no longer a member and so cannot receive a step. This
+// needs no leader, because it affects only the node itself. Depart does not wait, so call it until
+// the agent exits: one call returns the error of a failed attempt, and the next one retries.
 func (r *Runner) Depart(why string) error {
 	out, err := r.Run(model.Step{Op: model.OpDepart, Attempt: 1, Deadline: model.Duration(time.Minute)})
 	if err == nil && out.Status == model.StatusFailed {

@@ -148,7 +148,7 @@ func (w *watcher) do(ctx context.Context, op model.Op, args model.Args) (effect,
 	if errors.Is(err, model.ErrUnsupported) {
 		switch op {
 		case model.OpDrain, model.OpUndrain, model.OpCheckpoint:
-			// These only make later steps smoother or faster, so it is safe to skip them.
+			// These operations are only optimizations, so an engine need not support them.
 			return effect{}, nil
 		}
 	}

@@ -51,8 +51,8 @@ func (r *Runner) adoptCurrentReleases() error {
 			continue
 		}
 		if err != nil {
-			// Start anyway, or the agent could not be told to switch releases. The status shows the
-			// problem.
+			// Start the agent anyway, or it could not be told to switch releases. The status shows
+			// the problem.
 			r.log.Error("could not determine which installed version the service should run", "service", w.svc.Slot, "err", err)
 			continue
 		}

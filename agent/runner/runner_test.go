@@ -315,7 +315,7 @@ func TestConfigure(t *testing.T) {
 	})
 }
 
-func TestShutdownLeavesTheRecordBegun(t *testing.T) {
+func TestStepInterruptedByShutdownIsResolvedAfterRestart(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		op    model.Op
@@ -389,7 +389,7 @@ func TestCrashAtEachWrite(t *testing.T) {
 			}
 		}
 	}
-	if want := 2 * 2 * len(steps); crashes < want { // each step is begun and ended
+	if want := 2 * 2 * len(steps); crashes < want { // each step has a journal write at its start and at its end
 		t.Errorf("crashes: got %d, want at least %d", crashes, want)
 	}
 }
@@ -426,7 +426,7 @@ func crashAt(t *testing.T, s model.Step, fault disk.Fault, at int) (crashed bool
 		return crashed // it does not come up again
 	}
 	out := b.runToEnd(t, s)
-	synctest.Wait() // the exit follows the record
+	synctest.Wait() // the agent exits after the journal write
 	if out.Status == model.StatusRunning {
 		t.Errorf("got %+v, want an end", out)
 	}
@@ -492,7 +492,7 @@ func TestLostJournal(t *testing.T) {
 	})
 }
 
-func TestJournalOfANewerAgent(t *testing.T) {
+func TestJournalOfNewerFormatIsRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -503,7 +503,7 @@ func TestJournalOfANewerAgent(t *testing.T) {
 	})
 }
 
-func TestNothingBeginsWithoutAJournal(t *testing.T) {
+func TestStepDoesNotStartIfJournalWriteFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

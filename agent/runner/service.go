@@ -25,7 +25,7 @@ func (w *watcher) selectTarget(ctx context.Context, args model.Args) (effect, er
 	var digest string
 	switch now := w.r.journal.selection(w.svc.Slot); {
 	case args.Version == "" && now.Selected.Version != "" && len(w.svc.Engine.Traits().Roles) > 0:
-		// The first release of an adopted service is rolled back to the host's program.
+		// With roles, an empty version means a rollback to the program installed on the host.
 		if err := w.selectRelease(ctx, install.Installed{Engine: w.svc.Service.Engine}); err != nil {
 			return effect{}, err
 		}
@@ -178,7 +178,7 @@ func (w *watcher) activateRelease(ctx context.Context) (string, error) {
 		}
 	}
 	if in.Package != nil && w.sharesEngine() {
-		// Another service's step may have changed the host's package. A start never reverts that.
+		// Keep the installed package: another service's step may have changed it on purpose.
 		if now, err := w.r.deps.Store.CurrentOf(in.Engine, w.svc.Slot); err == nil && now.Package != nil {
 			return now.Path, nil
 		}

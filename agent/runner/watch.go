@@ -31,8 +31,8 @@ type watcher struct {
 	output      outputError
 	unitChecked time.Time
 	unitKnown   bool
-	// alive is the start of the unit whose server has responded, or that predates this agent. Any
-	// other start accepts no writes, because the planner promotes only a server that has responded.
+	// alive is the StartID of a server that has responded or that predates this agent. A server
+	// with another StartID accepts no writes, because only a server that has responded is promoted.
 	alive *string
 	// promotions counts completed promote and unfence operations. promotionsSeen is its value when
 	// the last successful observation began.
@@ -60,8 +60,8 @@ type upstream struct {
 	address string
 }
 
-// after returns u as it is after an observation. A restart erases it, whoever caused that, and a
-// server that hangs or hides its PID for a while does not.
+// after returns u updated by an observation. Any restart of the server clears the address; a server
+// that hangs or reports no PID for a while keeps it.
 func (u upstream) after(unit model.UnitState, in model.Instance) upstream {
 	now := unitProcess{unit.StartID, cmp.Or(in.PID, u.process.pid)}
 	switch {
@@ -138,7 +138,7 @@ func (w *watcher) run(ctx context.Context) {
 	next := time.NewTimer(0)
 	defer next.Stop()
 	defer func() {
-		// The engine's contract is to return when its context ends.
+		// Wait for a timed-out query. Engines must return once their context is done.
 		if w.late != nil {
 			<-w.late
 		}
@@ -204,7 +204,7 @@ func (w *watcher) query(
 	}
 	w.unitChecked = time.Now()
 	unit, problem = w.observeUnit(ctx)
-	// An answer from before the unit stopped would look like another process in its place.
+	// Ask again if the unit has stopped: the earlier reply would suggest a server outside the unit.
 	if !steady || in.Running && !unit.Active {
 		in, err = w.callStatus(ctx)
 	}
@@ -289,9 +289,9 @@ func (w *watcher) describeUnobservable(err error) model.Instance {
 // stay valid. A brief stall must not clear them, and a hang must not make them permanent.
 const objectionLifetime = time.Minute
 
-// interpret interprets the engine's reply. If the server did not respond, which a missing version
-// indicates, the last known state of its data is kept: otherwise an existing database could look
-// like an empty directory. w.mu is held.
+// interpret turns the engine's reply into the status to publish. If the server did not respond,
+// which a missing version indicates, the last known state of its data is kept: otherwise an
+// existing database could look like an empty directory. w.mu is held.
 func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 	last := w.instance
 	if err != nil || i.Running && i.Version == "" {
@@ -342,9 +342,9 @@ func (w *watcher) previousPositions(i model.Instance) (before *model.Place, earl
 	return &last, earlier
 }
 
-// startTime returns when an active unit started, but no time after it was first seen running. A
-// clock that is set back after the start, as by NTP at boot, would otherwise make every later step
-// seem to predate the process.
+// startTime returns when an active unit started, capped at the time when it was first seen running.
+// Otherwise, if the clock is set back after the start, as by NTP at boot, later steps would seem to
+// predate the process.
 func (w *watcher) startTime(st systemd.UnitStatus) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -422,7 +422,7 @@ func (w *watcher) callStatus(ctx context.Context) (model.Instance, error) {
 	asked, cancel := context.WithTimeoutCause(ctx, limit, silent)
 	got := make(chan statusReply, 1)
 	go func() {
-		// This goroutine is awaited below or, after a timeout, by the next ask or by run.
+		// This goroutine is awaited below or, after a timeout, by the next callStatus or by run.
 		defer cancel()
 		i, err := w.svc.Engine.Status(asked)
 		if err == nil {

@@ -38,12 +38,13 @@ func (u *countingUnits) Status(ctx context.Context, name string) (systemd.UnitSt
 	return u.Units.Status(ctx, name)
 }
 
-// Target returns an invalid target, so that the runner takes any process for the unit's own.
+// Target returns an invalid target, so that the runner assumes that any process belongs to the
+// unit.
 func (*countingUnits) Target(context.Context, string) (systemd.Target, error) {
 	return systemd.Target{}, nil
 }
 
-func TestUnobservableHungAndDown(t *testing.T) {
+func TestUnobservableHungAndStoppedServersAreDistinguished(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -276,7 +277,7 @@ func TestAPromotionIsNotSlowedByQueries(t *testing.T) {
 	})
 }
 
-// objecting is an engine whose server gives every reason against a stop or a rebuild.
+// objecting is an engine that reports every kind of reason not to stop or rebuild its server.
 type objecting struct{ dbhooks.Engine }
 
 func (e objecting) Status(ctx context.Context) (model.Instance, error) {
@@ -288,7 +289,7 @@ func (e objecting) Status(ctx context.Context) (model.Instance, error) {
 	return in, err
 }
 
-func TestObjectionsOfAHungServerExpire(t *testing.T) {
+func TestStopBlockersOfHungServerExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
@@ -310,7 +311,8 @@ func TestObjectionsOfAHungServerExpire(t *testing.T) {
 		h.db.Faults(database.Faults{})
 		expect(30*time.Second, [4]bool{true, true, true, true})
 
-		// An unobservable server may be serving, so nothing speaks for its stop.
+		// If the engine fails, the server may still be serving. Its stop blockers stay; the rest is
+		// dropped.
 		failure := errors.New("corrupt marker")
 		engine.err.Store(&failure)
 		expect(2*time.Minute, [4]bool{true})
@@ -351,7 +353,7 @@ func (e *orphaned) Status(ctx context.Context) (model.Instance, error) {
 	return in, err
 }
 
-func TestStreamedFromLastsAsLongAsTheProcess(t *testing.T) {
+func TestLastReplicationSourceIsKeptUntilRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)

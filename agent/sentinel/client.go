@@ -63,7 +63,6 @@ func (c *client) answer() *reply {
 	return &reply{third: c.third}
 }
 
-// change calls f with c.mu held.
 func (c *client) change(f func(*client)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

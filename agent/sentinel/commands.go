@@ -243,7 +243,7 @@ func (t Topology) answer(r *reply, sub string) {
 			describe(r, i.Address, i, flags("sentinel", i.Away), nil)
 		}
 	case "ckquorum":
-		// A node that has lost quorum knows no primary, and so never gets here.
+		// This is always OK: a node without quorum knows no primary and has replied with an error.
 		r.simple(fmt.Sprintf("OK %d usable Sentinels. Quorum and failover authorization can be reached", t.usable()))
 	}
 }

@@ -27,7 +27,6 @@ const (
 	group   = "ferryman"
 )
 
-// file is a file that setup writes.
 type file struct{ path, content string }
 
 // dropInFor returns the path of an instance's drop-in for a unit.
@@ -85,7 +84,7 @@ func roleOrder(db *database, all []*database) string {
 func files(cfg config.Config, configPath string, dbs []*database) []file {
 	i := cfg.Instance
 	header := headerFor(i)
-	// The packaged units already make these writable.
+	// The packaged units already have write access to these directories.
 	own := []string{i.StateDir(), i.RunDir()}
 	var writes []string
 	add := func(paths ...string) {
@@ -132,8 +131,8 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 			"# The database decides by itself whether it can serve, so it starts even without a Raft quorum.\n" +
 			"Wants=" + strings.Join(units, " ") + "\n"})
 	}
-	// This line also makes systemd keep the database's unit and its invocation ID while it is
-	// stopped.
+	// After= also keeps the database's unit loaded while it is stopped, so that systemd remembers
+	// its invocation ID.
 	first := fmt.Sprintf("[Unit]\n# At host shutdown, the agent switches over before the database is stopped.\n"+
 		"After=%s\n", strings.Join(units, " "))
 	who := fmt.Sprintf("[Service]\n# Run as the database user, to manage its files and signal its processes.\n"+

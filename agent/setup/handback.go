@@ -90,7 +90,7 @@ func (b *HandBack) Plan() error {
 	if err != nil {
 		return err
 	}
-	// The owner of a data directory is under the agent's control, but this file is not.
+	// Take the user from the root-owned drop-in: the agent could change a data directory's owner.
 	b.user = agentUser(filepath.Join(h.Root, dropInFor(h.Instance, h.Instance.AgentUnit())))
 	for _, db := range dbs {
 		if b.user == "" || !h.exists(dropInFor(h.Instance, db.unit)) {
@@ -202,7 +202,7 @@ func printable(text string) string {
 }
 
 // StartAtBoot enables the databases' units. Call it before the pause, during which no agent starts
-// them. It is safe, because the drop-in of setup still decides on a server's role.
+// them. This is safe, because setup's drop-in still determines the role in which a server starts.
 func (b *HandBack) StartAtBoot() error {
 	for _, s := range b.services {
 		if err := b.Host.startAtBoot(s); err != nil {
@@ -234,7 +234,7 @@ func (b *HandBack) Run() error {
 	if err := h.reload(); err != nil {
 		return err
 	}
-	// Until the reload, a start of the unit went through Ferryman, and so needed the records.
+	// Delete the engines' records last: until the reload, starting the unit still needed them.
 	for _, db := range b.Config.All() {
 		r := handback.Request{Destination: b.destination(db), Apply: true, Forget: true}
 		if _, err := b.Service(b.user, db, r); err != nil {

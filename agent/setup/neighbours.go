@@ -45,7 +45,7 @@ func (h Host) checkNeighbours(cfg config.Config, dbs []*database) error {
 	for _, other := range others {
 		errs = append(errs, cfg.CheckBeside(other))
 	}
-	// The files count too, because an instance's configuration may have changed since its setup.
+	// Check the drop-ins too, because an instance's configuration may have changed since its setup.
 	for _, db := range dbs {
 		found, _ := filepath.Glob(filepath.Join(h.Root, unitsDir, db.unit+".d", anyDropIn))
 		for _, path := range found {
@@ -60,8 +60,8 @@ func (h Host) checkNeighbours(cfg config.Config, dbs []*database) error {
 	return nil
 }
 
-// hideFromAPIServer returns a drop-in that keeps an API server, which is in Ferryman's group, away
-// from a named instance. The server's own unit does that for the default instance.
+// hideFromAPIServer returns a drop-in that hides a named instance's directories from the
+// api-server, which is in Ferryman's group. The api-server's own unit hides the default instance's.
 func hideFromAPIServer(i config.Instance) []file {
 	if i == "" {
 		return nil

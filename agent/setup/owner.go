@@ -11,8 +11,8 @@ import (
 	"ferryman/agent/config"
 )
 
-// configComment precedes the path of a configuration other than the default in the agent's drop-in.
-// It is needed only if no database unit names that path.
+// configComment starts the line of the agent's drop-in that records a non-default configuration
+// path. The line is needed only if no database unit names that path.
 const configComment = "# Configuration: "
 
 var configInDropIn = regexp.MustCompile(

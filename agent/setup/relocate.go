@@ -38,13 +38,13 @@ type relocationRecord struct {
 	Moved bool
 }
 
-// Relocation gives a host's database the unit and the directories of the version of its data.
+// Relocation moves a database to the unit and directories of its new major version.
 type Relocation struct {
 	Host       Host
 	ConfigPath string
 	// Load reads the configuration at ConfigPath.
 	Load func() (config.Config, error)
-	// AsUser calls RenameFiles, or else CheckRenames, as the given user.
+	// AsUser runs RenameFiles as user if apply is set, and CheckRenames otherwise.
 	AsUser func(user string, r engine.Relocation, apply bool) error
 	// Unhold releases the packages of a major version.
 	Unhold func(major string) error
@@ -258,7 +258,7 @@ func (m *Relocation) moveDropIns() error {
 
 var settingLine = regexp.MustCompile(`(?m)^  (\w+): (.*)$`)
 
-// writeSettings writes the new settings, and keeps the others of an earlier relocation.
+// writeSettings writes the new settings, merged with those of an earlier relocation.
 func (m *Relocation) writeSettings() error {
 	path := filepath.Join(m.Host.Root, m.settingsFile())
 	old, err := os.ReadFile(path)

@@ -289,7 +289,7 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	db.hasUser = db.user != ""
 	if !db.hasUser {
 		if db.user, err = h.owner(d.DataDir); err != nil && len(db.layout.Volumes) > 0 {
-			// Not created yet.
+			// data_dir does not exist yet.
 			db.user, err = h.owner(db.layout.Volumes[0])
 		}
 		if err != nil {
@@ -354,7 +354,6 @@ func (h Host) hints(db *database) {
 
 func (h Host) printf(format string, args ...any) { fmt.Fprintf(h.Out, format+"\n", args...) }
 
-// write replaces the file if its content differs.
 func (h Host) write(path, content string) error {
 	old, err := os.ReadFile(path)
 	if err == nil && string(old) == content || h.skip("write %s", path) {
@@ -424,7 +423,7 @@ func (h Host) ensureOwner(name, dir string, all bool) error {
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
-		// The user must be able to traverse it.
+		// The parents have mode 0755, so that the user can reach dir.
 		return err
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil && !errors.Is(err, fs.ErrExist) {

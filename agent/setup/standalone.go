@@ -33,7 +33,7 @@ func checkCommand(args []string) error {
 	return nil
 }
 
-// relocate returns a path, or an assignment of one, as it is after the hand-back.
+// relocate rewrites a path, or a NAME=path assignment, to where the data are after the hand-back.
 func (s standalone) relocate(text string) string {
 	if !s.MovesData {
 		return text
@@ -42,7 +42,7 @@ func (s standalone) relocate(text string) string {
 	return strings.TrimSuffix(moved, "/")
 }
 
-// dropIn returns what the unit still needs of setup's drop-in, and the engine's command, if any.
+// dropIn returns the drop-in with which the unit runs without Ferryman after the hand-back.
 func (s standalone) dropIn(backupDirs []string) string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }

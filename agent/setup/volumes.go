@@ -71,7 +71,7 @@ func (h Host) ownVolumes(db *database) error {
 			return err
 		}
 	}
-	// Tools that copy the data fail on a directory that the server cannot read.
+	// Chown lost+found too: tools that copy the data fail on a directory that they cannot read.
 	for _, dir := range slices.Concat(db.layout.NestedMounts, db.layout.Volumes) {
 		owner, _ := h.owner(dir)
 		if _, err := os.Lstat(filepath.Join(dir, lostFound)); err == nil && owner == db.user {

@@ -28,7 +28,6 @@ var (
 
 const maxRepositoryPath = 512
 
-// backups checks the backups block.
 func (c *checker) backups(d model.Document) {
 	_, reserved := d.Database.Parameters[model.ParameterArchive]
 	c.refuse(reserved, "database.parameters["+model.ParameterArchive+"]",
@@ -80,7 +79,7 @@ func (c *checker) backups(d model.Document) {
 		"takeOverFrom and repository, which is only read; keep only one")
 }
 
-// schedule checks the keys that each repository has.
+// schedule checks the keys that the first and the second repository have in common.
 func (c *checker) schedule(at string, b model.BackupPolicy) {
 	c.period(at+".every", b.Every)
 	c.period(at+".fullEvery", b.FullEvery)

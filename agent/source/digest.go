@@ -13,7 +13,8 @@ import (
 // JSON, and signatures do not affect it.
 func Digest(d model.Document) string {
 	if d.Rollout.Canary != nil {
-		// Older agents accept this form and drop the zero. All agents must compute the same digest.
+		// Older agents drop an explicit zero bake time here, and all agents must get the same
+		// digest.
 		d.Rollout.ZeroBake = false
 	}
 	return sum(canonical(d))

@@ -38,8 +38,8 @@ type rewrites struct {
 	history  settle.File
 }
 
-// Replaces names the desired state that the file's content would replace, which may have come from
-// elsewhere. If it is not set or returns nil, that is the last valid content. Call it before Fetch.
+// Replaces sets the function that returns the current desired state, with which Fetch compares new
+// content. If it is unset or returns nil, the last valid content is used. Call it before Fetch.
 func (f *File) Replaces(previous func() *model.Document) { f.previous = previous }
 
 // OnHold sets a function that Fetch calls when it holds back content that may be incomplete, and
@@ -127,7 +127,7 @@ func (f *File) replaced() *model.Document {
 	return cmp.Or(f.previous(), f.last)
 }
 
-// observe reads the file, and records how its content came about.
+// observe reads the file, and records whether it was replaced or is being written in place.
 func (f *File) observe(watch *dirwatch.Watch) ([]byte, error) {
 	raw, info, err := f.read()
 	target := f.path

@@ -66,7 +66,7 @@ type decoder struct {
 }
 
 func newDecoder() *decoder {
-	// The checker knows when backups.repository may be left out. The state format fixes its tag.
+	// backups.repository is optional, but the state format fixes its tag. The checker validates it.
 	return &decoder{Decoder: yamlstruct.Decoder{Tag: "json", Optional: []string{"backups.repository"},
 		Hint: func(_, key string, known []string) string { return suggestion(key, known) }}}
 }

@@ -113,7 +113,7 @@ func (c *checker) roleParameters(path, role string, spec model.RoleSpec, check f
 	}
 }
 
-// parameter rejects what could inject a line into the files to which parameters are written.
+// parameter rejects names and values that could inject a line into a configuration file.
 func (c *checker) parameter(path, name, value string) {
 	c.refuse(name == "" || strings.ContainsFunc(name, func(r rune) bool {
 		return unicode.IsControl(r) || unicode.IsSpace(r)

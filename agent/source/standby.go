@@ -14,7 +14,6 @@ const maxStandbySources = 32
 
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9:][A-Za-z0-9._:-]{0,252}$`)
 
-// standby checks the standby block.
 func (c *checker) standby(d model.Document) {
 	s := d.Standby
 	if s == nil {

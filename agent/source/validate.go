@@ -50,7 +50,7 @@ func check(d model.Document) []Problem {
 	}
 	c.refuse(d.Nodes < 1 || d.Nodes > MaxNodes, "nodes", "is %d; expected 1 to %d", d.Nodes, MaxNodes)
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
-	// A stale confirmation would otherwise approve a later mistake.
+	// Require a match, or a leftover confirmShrink would approve a later, mistaken shrink.
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
 		"the value is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove "+
 			"it", d.ConfirmShrink, d.Nodes)

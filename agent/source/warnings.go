@@ -61,8 +61,8 @@ func durabilityWarnings(db model.Database) (warnings []string) {
 	return warnings
 }
 
-// deadlineWarnings reports time limits that another one cuts short. It ignores a default that is
-// cut short, which is the purpose of lowering the other limit.
+// deadlineWarnings reports time limits that can never be reached because another limit is shorter.
+// It ignores limits left at their defaults, since the user lowered the other limit on purpose.
 func deadlineWarnings(p model.Policy) (warnings []string) {
 	if p.StepDeadline > p.ProgressDeadline && p.StepDeadline != model.DefaultStepDeadline {
 		warnings = append(warnings, fmt.Sprintf("rollout.stepDeadline is %s, but a rollout fails after %s "+

@@ -84,8 +84,8 @@ func caughtUp(f Facts) Check {
 	return c
 }
 
-// certificate only ever warns. Members accept a known key even with an expired certificate; if they
-// do not, the node has no leader and fails that check.
+// certificate returns a check that can warn but never fails. Members usually accept a known key
+// even with an expired certificate; if they do not, the check for a leader fails instead.
 func certificate(s model.NodeStatus) Check {
 	c := Check{Name: "certificate"}
 	if s.Certificate != nil {
@@ -102,7 +102,6 @@ func database(f Facts) Check {
 	return c
 }
 
-// failed reports whether any check failed.
 func failed(checks []Check) bool {
 	for _, c := range checks {
 		if c.Reason != "" {

@@ -12,7 +12,7 @@ import (
 	"ferryman/agent/telemetry"
 )
 
-// state prints itself; its field would betray that it was printed otherwise.
+// state is a fmt.Stringer. If String is not used, its field shows up in the output.
 type state struct{ name string }
 
 func (s *state) String() string { return "node " + s.name }

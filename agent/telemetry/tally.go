@@ -92,7 +92,7 @@ func (t *Tally) Observe(s model.State) {
 	t.durations(s.Ledger)
 }
 
-// turns counts the parts that have started to roll back.
+// turns counts each part of the rollout once when it starts to roll back.
 func (t *Tally) turns(r *model.Rollout, reason string) {
 	for _, part := range model.Parts {
 		pp := r.Part(part)

@@ -63,7 +63,8 @@ func (a apiServer) Ask(ctx context.Context, ask reconcile.Ask) error {
 	return err
 }
 
-// Report returns model.ErrUnsupported for a minimal server, so that few reports are sent to it.
+// Report returns model.ErrUnsupported if the server ignores reports, so that the leader sends
+// fewer.
 func (a apiServer) Report(ctx context.Context, r model.Report) error {
 	if err := a.Client.Report(ctx, r); err != nil {
 		return err

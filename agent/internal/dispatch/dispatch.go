@@ -113,7 +113,7 @@ type Client struct {
 	Local *Executor
 	// LocalStatus is the long poll for this node's status.
 	LocalStatus func(ctx context.Context, since uint64, timeout time.Duration) (model.NodeStatus, error)
-	// Rejections receives members that do not recognize this leader, unless it is full.
+	// Rejections receives the members that reject this leader. Sends to a full channel are dropped.
 	Rejections chan<- model.Former
 }
 

@@ -42,8 +42,8 @@ type Keeper struct {
 	Request func(context.Context, model.Request) error
 	Log     *slog.Logger
 
-	// reportedMissing has the repositories whose missing owner record has caused a check. The
-	// primary may well see the record, so that happens only once.
+	// reportedMissing holds the repositories for which this node found no owner record and asked
+	// the leader to check. It asks only once, because the fault may be limited to this host.
 	reportedMissing sync.Map
 
 	mu        sync.Mutex
@@ -65,7 +65,7 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 	var failing bool
 	for k.Engine != nil && ctx.Err() == nil {
 		changed := k.Changed()
-		// A preparation may have made the cluster the owner.
+		// Also renew right after a new prepare step, which may have made this cluster the owner.
 		s := k.State()
 		if b := s.BackupSet(second); b != nil && (b.Prepare.Step != prepared || time.Until(due) <= 0) {
 			due, prepared = time.Now().Add(checkEvery), b.Prepare.Step
@@ -90,8 +90,8 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 	}
 }
 
-// renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, renew
-// asks the leader to check now instead of at the hourly check.
+// renew writes a heartbeat if the cluster owns the repository. If the cluster is no longer the
+// owner, renew asks the leader to check the repository now instead of at the hourly check.
 func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) error {
 	if !k.Trusts(s) {
 		return nil
@@ -149,8 +149,8 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == confirmed {
 		return nil
 	}
-	// In these cases the cluster runs meanwhile, so this check can go on for weeks and outlive what
-	// the agent remembers.
+	// In these two cases the cluster keeps running while it retries, possibly for weeks. An agent
+	// restart resets wasRenewed, so also compare with a time from the replicated state.
 	outlived := (second || promoted) && t.Heartbeat.After(s.BackupSet(second).Since.Add(maxSkew))
 	var condition string
 	switch last := " (last heartbeat at " + t.Heartbeat.UTC().Format(time.RFC3339) + ")"; {
@@ -178,8 +178,8 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, %[4]s", model.ErrInvalid, t.Cluster, condition, drill)
 }
 
-// wasRenewed reports whether the owner's heartbeat has changed since this node first read it. A
-// forgotten drill would otherwise take the repository during the owner's next long outage.
+// wasRenewed reports whether the owner's heartbeat has changed since this node first read it.
+// Otherwise a forgotten test cluster would take the repository in the owner's next long outage.
 func (k *Keeper) wasRenewed(r dbhooks.Repository, t backupstore.Tenure) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -98,7 +98,7 @@ func TestDamagedHeartbeatDoesNotCountAsExpired(t *testing.T) {
 	newSite(t, "orders-2", path).wantRefusal("may still be running")
 }
 
-func TestFormerOwnerAsksForACheckInsteadOfWriting(t *testing.T) {
+func TestFormerOwnerRequestsRepositoryCheckInsteadOfWritingHeartbeat(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
 	old := newSite(t, "orders-1", path)
@@ -137,7 +137,7 @@ func TestPromotedClusterNeedsExpiredHeartbeatOrReclaim(t *testing.T) {
 	})
 }
 
-func TestLostOwnerRecordCausesACheck(t *testing.T) {
+func TestMissingOwnerRecordTriggersOneRepositoryCheck(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders-1", t.TempDir())
 	s.beat()

@@ -13,7 +13,7 @@ import (
 )
 
 // CheckRestore adds the backups that the repository's owner has found damaged to job.Damaged. It
-// fails if the cluster has lost the repository, and job.Target could give the new owner's data.
+// fails if another cluster has taken the repository and job.Target could select that one's data.
 func CheckRestore(ctx context.Context, e dbhooks.BackupEngine, s model.State, job *dbhooks.BackupJob) error {
 	t, err := readTenure(ctx, e, job.Repository)
 	switch {
@@ -27,7 +27,7 @@ func CheckRestore(ctx context.Context, e dbhooks.BackupEngine, s model.State, jo
 		if b.Repository != job.Repository.Repository.String() || !b.Writable || !b.HasOwned() {
 			continue
 		}
-		// The catalog was last read while the cluster was the owner.
+		// A target within the last catalog is safe: it was read while this cluster was the owner.
 		if at := job.Target.Time; b.Catalog.Index(job.Target.Backup) >= 0 || !at.IsZero() && !at.After(b.Listed) {
 			return nil
 		}

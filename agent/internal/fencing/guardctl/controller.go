@@ -165,7 +165,7 @@ func (c *Controller) startUnit(ctx context.Context, spec guard.Spec) (*guard.Cli
 		return nil, err
 	}
 	client, err = guard.Start(ctx, spec, "")
-	// The guard has just read this spec, but another version may interpret it differently.
+	// The guard has just read this spec, so ignore a mismatch if the guard is another version.
 	if errors.Is(err, guard.ErrAnother) {
 		if st, checkErr := client.Check(ctx); checkErr == nil && st.Version != c.version {
 			err = nil

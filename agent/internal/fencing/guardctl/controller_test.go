@@ -125,7 +125,7 @@ func (u *guardsUnit) Restart(ctx context.Context, unit systemd.Unit) error {
 	u.end()
 	u.restarts++
 	cmd := exec.Command(os.Args[0], "guard", "--spec", filepath.Join(u.dir, "spec.json"))
-	cmd.Env = []string{"GUARD_VERSION=" + u.version, "NOTIFY_SOCKET=/nonexistent"} // so no standby
+	cmd.Env = []string{"GUARD_VERSION=" + u.version, "NOTIFY_SOCKET=/nonexistent"} // a guard under systemd starts no standby
 	if err := cmd.Start(); err != nil {
 		return err
 	}

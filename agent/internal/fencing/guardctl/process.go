@@ -30,7 +30,7 @@ func RunProcess(
 		return err
 	}
 	if spec.AgentDir != "" {
-		// Not awaited, at the start or the end: a hung disk must not hold the guard up.
+		// Nothing waits for this goroutine, because a hung disk must not delay the guard.
 		following, stop := context.WithCancel(ctx)
 		defer stop()
 		go hostname.Follow(following, spec.AgentDir)

@@ -35,7 +35,7 @@ type confirmer struct {
 	dial          func(name, address string) (rpc.Direct, error)
 	// active reports whether the node may confirm now.
 	active func() bool
-	// promise binds the node before a confirmation is sent.
+	// promise keeps this node out of failovers for length. It is called before each confirmation.
 	promise func(length time.Duration)
 }
 
@@ -88,7 +88,7 @@ func (c confirmer) confirm(ctx context.Context, to rpc.Node, req rpc.ConfirmRequ
 	if err != nil {
 		return
 	}
-	// The check and the promise must come after the challenge, from which the primary counts.
+	// The primary times the promise from its challenge, so check and promise only after that.
 	if req.Challenge, err = peer.Challenge(ctx); err != nil || !valid() {
 		return
 	}

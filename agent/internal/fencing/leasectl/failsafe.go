@@ -70,8 +70,8 @@ func (m *Manager) ConfirmWithoutLeader(ctx context.Context) {
 	}
 }
 
-// AwaitPromise holds back this node's answer to a failover's survey while the old primary may still
-// be serving on its confirmation.
+// AwaitPromise delays the step that reports this node's position for a failover, for as long as the
+// old primary may still accept writes because of this node's failsafe confirmation.
 func (m *Manager) AwaitPromise(ctx context.Context, s model.State, st model.Step) error {
 	f := s.Failover
 	survey := f != nil && f.Proof != "" && st.ID >= f.Survey &&

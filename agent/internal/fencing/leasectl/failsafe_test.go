@@ -45,7 +45,7 @@ func TestConfirmationsExtendTheLease(t *testing.T) {
 	}
 }
 
-func TestSurveyWaitsForThePromise(t *testing.T) {
+func TestFailoverPositionReportWaitsForFailsafePromise(t *testing.T) {
 	done := &model.Outcome{Status: model.StatusDone}
 	fence := func(id uint64, kill bool, o *model.Outcome) model.Step {
 		return model.Step{ID: id, Op: model.OpFence, Node: "n1", Args: model.Args{Kill: kill}, Outcome: o}

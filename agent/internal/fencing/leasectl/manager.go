@@ -30,7 +30,8 @@ type Config struct {
 	CanBePrimary bool
 	// CaughtUp is set by the Manager once the state is as new as it was before the agent started.
 	CaughtUp *atomic.Bool
-	// PreviousTTL is what the previous agent or the guard may have promised in failsafe.
+	// PreviousTTL is the length of a failsafe promise that the last agent or the guard may have
+	// made.
 	PreviousTTL model.Duration
 
 	Name, Address, DataDir, BootID string
@@ -90,8 +91,8 @@ func (m *Manager) grant(ctx context.Context, to model.NodeID, epoch uint64) (mod
 	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
-	// Renewals commit an entry, so that a leader with a failed disk steps down before it is needed.
-	// An epoch's first grant and those during a switchover would delay a promotion, so they do not.
+	// A renewal commits an entry, so that a leader with a failed disk steps down early. An epoch's
+	// first grant and grants during a switchover skip that write, which would delay a promotion.
 	confirm := m.cfg.Group.Raft.ConfirmLeadership
 	if m.granted.Load() != epoch || m.cfg.Group.State().Switchover != nil {
 		confirm = m.cfg.Group.Raft.ConfirmTerm

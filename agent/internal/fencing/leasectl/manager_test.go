@@ -52,7 +52,8 @@ func TestRenewNeedsAMajority(t *testing.T) {
 	})
 }
 
-// A leader whose disk has failed must notice that, but not at the cost of a slower promotion.
+// Renewals write to the Raft log, so that a leader notices a failed disk. Grants that a promotion
+// waits for do not.
 func TestOnlyRenewalsWriteToTheRaftLog(t *testing.T) {
 	withManager(t, func(t *testing.T, f *fixture) {
 		for i, want := range []bool{false, true} {
@@ -66,7 +67,7 @@ func TestOnlyRenewalsWriteToTheRaftLog(t *testing.T) {
 	})
 }
 
-func TestStartingAgentAssumesAPromiseOnceItsStateIsCurrent(t *testing.T) {
+func TestRestartedAgentHonorsEarlierFailsafePromise(t *testing.T) {
 	withManager(t, func(t *testing.T, f *fixture) {
 		f.cfg.PreviousTTL = model.Duration(20 * time.Second)
 		f.setState(func(s *model.State) { delete(s.Members, "n1") }) // it predates the leader

@@ -33,7 +33,7 @@ func Prepare(
 	}
 	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
 	found := awaitAgents(ctx, func() []observe.Result { return observer.All(ctx, s, req) })
-	// Read the writer again, so that a replica cannot appear to be ahead of it.
+	// Read the writable database again, last, so that no replica appears to be ahead of it.
 	for i, o := range found {
 		if o.Writable {
 			found[i] = observer.Member(ctx, o.Member, req)
@@ -68,8 +68,8 @@ func resolve(s model.State, found []observe.Result, r model.Request) (model.Requ
 		return r, refusal("%s is the reserve and runs the old major version; resume without it, and then run "+
 			"`ferryman rollout undo --major`", m.Name)
 	}
-	// The reserve admits no clients, and its WAL cannot be compared with the primary's. It counts
-	// only if someone has opened it by hand.
+	// Ignore the reserve, the node kept on the old major version, unless it was made writable by
+	// hand. It admits no clients, and its WAL cannot be compared with the primary's.
 	found = slices.DeleteFunc(slices.Clone(found), func(o observe.Result) bool {
 		return s.Major.IsReserve(o.Member.ID) && (o.Reserve != nil || !o.Writable)
 	})
@@ -135,8 +135,8 @@ func choosePrimary(s model.State, found []observe.Result, r model.Request) (obse
 	return chosen, nil
 }
 
-// checkResumable refuses if o may be a second primary, or if ordinary repair might discard data or
-// undo a restore.
+// checkResumable returns an error if node o may be a second primary, or if automatic repair after
+// the pause might discard o's data or undo a restore on it.
 func checkResumable(s model.State, o, primary observe.Result, authoritative bool) error {
 	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to " +
 		"keep, or `ferryman resume --force` to resume and let automatic repair " +

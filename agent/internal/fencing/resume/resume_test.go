@@ -33,7 +33,7 @@ func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
 	}
 }
 
-func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
+func TestAuthoritativeReplicaWithUnappliedWALNeedsForce(t *testing.T) {
 	member := model.Member{ID: "n3", Name: "n3"}
 	s := model.State{Members: map[model.NodeID]model.Member{"n3": member}}
 	delayed := observe.Result{Member: member,
@@ -46,7 +46,7 @@ func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
 	}
 }
 
-func TestResumeWithAReserve(t *testing.T) {
+func TestResumeIgnoresMajorUpgradeReserveUnlessWritable(t *testing.T) {
 	n1, n3 := model.Member{ID: "n1", Name: "n1"}, model.Member{ID: "n3", Name: "n3"}
 	s := model.State{
 		Members: map[model.NodeID]model.Member{"n1": n1, "n3": n3},

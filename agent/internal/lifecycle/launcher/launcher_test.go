@@ -14,7 +14,7 @@ import (
 
 // The installed agent executes the current release, unless the files on disk rule that out. It then
 // runs itself.
-func TestSelect(t *testing.T) {
+func TestSelectChoosesAgentProgram(t *testing.T) {
 	t.Parallel()
 	const journal, trial = "journal.json", "releases/releases/ferryman/trial.json"
 	for name, test := range map[string]struct {

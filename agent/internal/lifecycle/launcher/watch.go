@@ -36,7 +36,8 @@ func Watch(ctx context.Context, releasesDir string, pid int, step uint64, log *s
 	}
 	var trial install.Trial
 	for {
-		// If the record becomes unreadable, keep the last value: the agent cannot update it either.
+		// If the upgrade record becomes unreadable, keep its last value: the agent cannot update
+		// it.
 		if latest, err := store.Trial(model.AgentEngine); err == nil {
 			trial = latest
 		} else if trial.Step == 0 {

@@ -26,8 +26,8 @@ const (
 	guardTimeout      = 10 * time.Second
 )
 
-// quorumGrace is how long an agent whose exit breaks the quorum stays in case the primary's agent
-// is being stopped too. That one needs the quorum to obtain a lease for its absence.
+// quorumGrace is how long an agent delays an exit that would break the quorum. The primary's agent
+// may be stopping too, and needs the quorum to get a lease that covers its downtime.
 const quorumGrace = 2 * time.Second
 
 // Sequence runs the phases of one shutdown.
@@ -130,8 +130,8 @@ func (q *Sequence) HandOver(absence *Absence) {
 	err := q.announce(announcing, *absence)
 	q.transferLeadership()
 
-	// If the other agents are stopping too, leadership comes back here. A leader without its loop
-	// would grant no lease, and would keep the others from resorting to failsafe.
+	// Run the leader's loop again, since leadership may return if other agents are stopping too. A
+	// leader without the loop grants no lease, yet keeps the others out of failsafe mode.
 	stopLeading := q.Lead()
 	for s.Primary.Lease != nil && err != nil && !errors.Is(err, model.ErrRefused) {
 		if wait.Sleep(announcing, wait.MinRetry); announcing.Err() != nil {
@@ -186,7 +186,7 @@ func (q *Sequence) awaitSwitchover(epoch uint64) {
 	}
 }
 
-// whyNeeded returns what would follow if the agent exited now, or "" if it may.
+// whyNeeded describes the harm of exiting now, or returns "" if the agent may exit.
 func (q *Sequence) whyNeeded(s model.State, epoch uint64, inGrace bool) string {
 	isPrimary, held := s.Primary.Node == q.Group.Self, q.Lease()
 	switch {

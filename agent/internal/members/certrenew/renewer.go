@@ -193,8 +193,8 @@ func (r *Renewer) activateNextKey(s model.State) {
 	r.Log.Info("switched to this node's new key")
 }
 
-// Recorded reports whether this node's member record, self, has all of its keys and records whether
-// an external CA may replace them. Older agents omitted that for the bootstrap node.
+// Recorded reports whether this node's member record, self, lists the node's keys and says whether
+// an external CA issues its certificate. Older agents omitted the latter for the bootstrap node.
 func (r *Renewer) Recorded(s model.State, self model.Member) bool {
 	announced := s.Renewal == nil || s.Renewal.Use || self.Next != ""
 	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == model.WantLeaving

@@ -36,7 +36,7 @@ func hostOf(address string) string {
 	return strings.ToLower(host)
 }
 
-// canBind reports whether this host has the address, which it may have taken over from a member.
+// canBind reports whether host is a local address, such as one taken over from another member.
 func canBind(host string) bool {
 	l, err := hostname.Listen(context.Background(), net.JoinHostPort(host, "0"))
 	if err == nil {

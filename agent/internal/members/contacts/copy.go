@@ -14,7 +14,7 @@ import (
 // would otherwise pass for the member as soon as the original is down.
 const copyFile = "refused-copy"
 
-// ErrCopy means that another host is the member whose data directory this one has.
+// ErrCopy means that this host's data directory is a copy of another member's.
 var ErrCopy = errors.New("this host is a copy of a cluster member")
 
 // MarkCopy keeps agents and guards from using dataDir again. It returns an error for the operator.

@@ -91,7 +91,7 @@ func (c *Checker) check(ctx context.Context, suspects []model.Former) string {
 		if !hasMemberAt(s, node.Address) { // or the address would be redialed forever
 			c.Group.Network.Keep(func(p rpc.Place) bool { return p.Address != node.Address })
 		}
-		// A node that is joining this cluster has either none of its state or the same recovery.
+		// Skip nodes that are just joining: they have no state yet, or the same recovery time.
 		if err != nil || reply.Leads == "" || reply.Cluster != s.Cluster || reply.Recovered.Equal(recovered) {
 			continue
 		}

@@ -113,8 +113,8 @@ func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 	return out
 }
 
-// readSecrets returns the password if one of the tiers logs in with it, and the secrets of the
-// repositories that the desired state names if one of them takes backups.
+// readSecrets returns the secrets that services of the given tiers need: the database password if
+// they log in with it, and the backup repositories' secrets if they take backups.
 func (d *Desk) readSecrets(s model.State, tiers []string) (out *rpc.Secrets, err error) {
 	out = &rpc.Secrets{}
 	backsUp := false

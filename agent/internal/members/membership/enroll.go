@@ -131,7 +131,7 @@ func (srv *Server) enroll(
 	if token.Node != "" && token.Node != req.Name {
 		return reply, fmt.Errorf("%w: the join token is valid only for node %s", rpc.ErrUnauthenticated, token.Node)
 	}
-	// Otherwise a token would be enough to impersonate a member.
+	// Refuse the name of a live member, or a token would be enough to impersonate it.
 	if m, ok := s.Member(req.Name); ok && !m.Lost && srv.alive(m.ID) {
 		return reply, fmt.Errorf("%w: the requested name belongs to a member (node ID %s) that is alive; "+
 			"choose another name",

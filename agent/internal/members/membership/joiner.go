@@ -145,7 +145,7 @@ func (j *Joiner) Run(ctx context.Context) {
 		} else if removedSince.IsZero() {
 			removedSince = time.Now()
 		}
-		// If there are two clusters, the one that failed to answer may only lack a leader.
+		// Depart later if an address failed: it may be a second cluster that still has this node.
 		if reply.Left != "" && (err == nil || time.Since(removedSince) >= LeaderlessTimeout) {
 			j.Log.Warn("this node is no longer a member; stopping the database and exiting", "reason", reply.Left)
 			j.depart(ctx, reply.Left)
@@ -196,9 +196,9 @@ func (j *Joiner) mustJoin() bool {
 	return raft.LeaderID == "" && time.Since(raft.LastContact) > LeaderlessTimeout
 }
 
-// stateListsPeers reports whether the log is applied up to joinIndex. A new node's state can list
-// the leader long before it lists everyone. An older leader sends no index, in which case a
-// restarted node waits for what it had on disk and a new node for the whole log.
+// stateListsPeers reports whether the Raft log is applied up to joinIndex; before that, a new
+// node's state may lack members. An older leader sends no index. A restarted node then waits for
+// the entries that it had on disk, and a new node for the whole log.
 func (j *Joiner) stateListsPeers(joinIndex uint64) bool {
 	raft := j.Group.Raft.Status()
 	if joinIndex == 0 && raft.Opened == 0 {
@@ -228,7 +228,7 @@ func (j *Joiner) saveContacts(s model.State) {
 	}
 	j.Contacts = list
 	j.keyring.Store(s.Keyring())
-	// The TLS directory survives when an operator resets the host as a new node.
+	// Also save the members in the TLS directory, which survives when data_dir is emptied.
 	if s.Format >= model.FormatKeys {
 		if err := rpc.Introduce(j.TLSDir, list.Members); err != nil {
 			j.Log.Debug("cannot save the member list in tls.dir; if data_dir is ever emptied, "+
@@ -253,8 +253,8 @@ func (j *Joiner) request() rpc.JoinRequest {
 	return req
 }
 
-// requestJoin tries every known address and follows redirects to the leader. A reply that this node
-// was removed comes with an error if another address could not be asked.
+// requestJoin tries every known address and follows redirects to the leader. If one node replies
+// that this node was removed while another address fails, it returns both the reply and an error.
 func (j *Joiner) requestJoin(ctx context.Context) (rpc.JoinReply, error) {
 	req := j.request()
 	if l, ok := j.Group.Raft.Leader(); ok && l != nil {

@@ -27,7 +27,7 @@ const (
 	reportCopyFor = time.Hour
 )
 
-// copied is the evidence that a node is a copy.
+// copied is an error that gives the evidence that a node is a copy of a member.
 type copied string
 
 func (c copied) Error() string { return string(c) }
@@ -75,7 +75,7 @@ func unconfirmed(recorded string) error {
 		"agent and the database there stay down, then run `ferryman confirm-move` here", model.ErrConflict, recorded)
 }
 
-// isFenced reports whether the primary accepts no writes even if it is only unreachable.
+// isFenced reports whether the primary is known to reject writes, even if it is still running.
 func isFenced(s model.State, view model.View) bool {
 	if s.Failover != nil && s.Failover.Proof != "" {
 		return true
@@ -112,7 +112,7 @@ func (srv *Server) checkMove(ctx context.Context, old model.Member, req rpc.Join
 	if err := judgeMove(s, r.View, req, mover, time.Now()); err != nil || s.Primary.Node != req.ID {
 		return err
 	}
-	// Without a replica, only a connection shows that the original's database is still serving.
+	// The original's database may have no replica to reveal it, so try to connect to it.
 	db, _ := mover.Service(s.Primary.Slot)
 	for _, was := range old.Services {
 		moved := was.Slot == s.Primary.Slot && !slices.Contains(req.Services, was)
@@ -124,8 +124,8 @@ func (srv *Server) checkMove(ctx context.Context, old model.Member, req rpc.Join
 	return nil
 }
 
-// servesWrites reports whether a node's own database is writable. A copy's starts read-only, but
-// its agent may be looking at the original's.
+// servesWrites reports whether a node's database is writable and runs in the node's own unit. A
+// copy's database starts read-only, but its agent may be connected to the original's.
 func servesWrites(db model.ServiceStatus) bool {
 	return db.Instance.Writable && db.Unit.Active && db.Unit.Other == ""
 }
@@ -149,7 +149,7 @@ func judgeMove(s model.State, view model.View, req rpc.JoinRequest, mover model.
 	if isPrimary && db.Instance.Writable && !servesWrites(db) {
 		return fmt.Errorf("%w: database.address leads to a server that this agent does not run", model.ErrConflict)
 	}
-	// A copy would be promoted beside its original, or would confirm a fence in its name.
+	// A copy could be promoted while its original still accepts writes, or report a false fence.
 	if isPrimary && mayBeCopy(req, old.Address) && !isFenced(s, view) {
 		return unconfirmed(old.Address)
 	}
@@ -176,8 +176,8 @@ func judgeMove(s model.State, view model.View, req rpc.JoinRequest, mover model.
 	return nil
 }
 
-// isSecondAgent reports whether a starting agent has the unchanged configuration of a member that
-// is running. It cannot find that out itself if /etc/hosts gives its name a loopback address.
+// isSecondAgent reports whether req comes from a starting copy of a running member, with the same
+// configuration. The copy cannot detect that if /etc/hosts maps its name to a loopback address.
 func (srv *Server) isSecondAgent(ctx context.Context, m model.Member, req rpc.JoinRequest) bool {
 	r, _ := srv.Loop.Report()
 	seen := r.View.Nodes[m.ID]
@@ -223,9 +223,9 @@ func (srv *Server) Problem() string {
 	return ""
 }
 
-// redirect lets a member take part in Raft from the address in req while there is no leader to
-// record it. That gives it no step to run: the next leader still checks the move. A copy must not
-// vote, because its original could be part of another majority.
+// redirect lets a member take part in Raft from its new address while there is no leader to record
+// the move. The member runs no step until the next leader has checked the move. A possible copy is
+// refused, because it could vote here while its original is part of another majority.
 func (srv *Server) redirect(ctx context.Context, req rpc.JoinRequest) {
 	raft, current := srv.Group.Raft.Status(), srv.Group.Raft.AddressOf(string(req.ID))
 	electing := time.Since(raft.LastContact) < aliveWindow || time.Since(srv.Started) < aliveWindow

@@ -11,8 +11,8 @@ import (
 	"ferryman/model"
 )
 
-// ownProbeTimeout replaces probeTimeout for a node that has not moved. Behind NAT, every start may
-// wait that long.
+// ownProbeTimeout replaces probeTimeout when a node that has not moved looks for its original. It
+// is short because, behind NAT, every start may wait that long.
 const ownProbeTimeout = 500 * time.Millisecond
 
 // formerAddress returns this node's address in its contacts, or "" if that is the current one.
@@ -37,7 +37,7 @@ func (j *Joiner) CheckOriginal(ctx context.Context) error {
 		if !isOther(probe(ctx, j.Group, j.Self.ID, j.Self.Name, address, timeout), j.BootID) {
 			continue
 		}
-		// Without a format, an agent that knows neither Ask nor Copy refuses the request.
+		// Format is left unset, so that an older agent refuses this instead of taking it as a join.
 		report := rpc.JoinRequest{ID: j.Self.ID, Name: j.Self.Name, Address: j.Self.Address, Ask: true, Copy: true}
 		if _, err := j.send(ctx, rpc.Place{Name: j.Self.Name, Address: address}, report); err != nil {
 			j.Log.Warn("cannot report this copy to the original", "error", err)
@@ -59,8 +59,8 @@ func (j *Joiner) ConfirmMove() error {
 	return nil
 }
 
-// AwaitProofOfMove keeps a Raft leader that may be a copy from acting, as a copy of the only voter
-// would. It returns false if ctx ends first.
+// AwaitProofOfMove blocks while this node may be a copy, because a copy of the only voter would
+// elect itself and act as the leader. It returns false if ctx ends first.
 func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
 	for {
 		if m, ok := j.Group.State().Members[j.Self.ID]; !ok || !mayBeCopy(j.request(), m.Address) {
@@ -72,9 +72,9 @@ func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
 	}
 }
 
-// recordHost saves the proof of identity for a later move, and reports whether it is done. A
-// current member record is not enough, because a clone with an unchanged configuration may be its
-// own leader.
+// recordHost calls contacts.RecordHost once this host is known to be the member, and reports
+// whether it did. A current member record is no proof, because a clone with an unchanged
+// configuration may be its own leader.
 func (j *Joiner) recordHost() bool {
 	leader := model.NodeID(j.Group.Raft.Status().LeaderID)
 	if !j.CaughtUp() || leader == "" || leader == j.Self.ID && len(j.Elsewhere) > 0 {

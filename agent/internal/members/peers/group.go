@@ -34,7 +34,7 @@ func (g *Group) Leader() rpc.Node {
 		return rpc.Node{}
 	}
 	leader := rpc.Node{ID: model.NodeID(raft.LeaderID), Address: raft.LeaderAddress}
-	// The address is the one that the leader sends, which is newer than its record after a move.
+	// Keep Raft's address for the leader, which after a move is newer than its member record.
 	leader.Name = g.State().Members[leader.ID].Name
 	return leader
 }
@@ -52,7 +52,7 @@ func (g *Group) Leadership() (cluster.Leader, error) {
 	return nil, rpc.NotLeader{Leader: leader}
 }
 
-// AtLeader calls f with local. If that reports another leader, it calls f again with the leader.
+// AtLeader calls f with local. If f fails with rpc.NotLeader, it is called again with the leader.
 func (g *Group) AtLeader(local rpc.Cluster, f func(rpc.Cluster) error) error {
 	err := f(local)
 	var notLeader rpc.NotLeader

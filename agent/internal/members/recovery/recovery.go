@@ -232,7 +232,7 @@ func (r *Recovery) Others(ctx context.Context) []Other {
 	return all
 }
 
-// Apply makes this node the only member. It first copies the Raft data to the path copied.
+// Apply makes this node the only member. It returns the path of a prior copy of the Raft data.
 func (r *Recovery) Apply(by string) (copied string, err error) {
 	now := time.Now()
 	if r.Anew {

@@ -182,7 +182,8 @@ func standbySource(s model.State, secretsDir string) *dbhooks.StandbySource {
 		return nil
 	}
 	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources}
-	// Following the cluster that has replaced this one can replace data, so the operator decides.
+	// Withhold a replacing cluster's repository: using it can overwrite data, so the operator
+	// decides.
 	if policy := s.BackupPolicy(); policy != nil && s.ReplacedBy == "" {
 		repository := dbhooks.NewRepository(policy.Repository, s.Cluster, secretsDir)
 		source.Repository = &repository

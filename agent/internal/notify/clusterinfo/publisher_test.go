@@ -37,7 +37,7 @@ func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
 	}
 }
 
-func TestOnlyTheLeavingNodeIsMarked(t *testing.T) {
+func TestOnlyTheLeavingNodeIsReportedAsLeaving(t *testing.T) {
 	t.Parallel()
 	s := model.State{Members: map[model.NodeID]model.Member{
 		"a": {Want: model.WantActive}, "b": {Want: model.WantMaintenance}, "c": {Want: model.WantLeaving},

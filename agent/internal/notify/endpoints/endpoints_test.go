@@ -82,8 +82,8 @@ func TestProber(t *testing.T) {
 	expect("all are down", sentinel.Topology{Replicas: []sentinel.Instance{at("n1:6379", true), at("n2:6379", true)}, Sentinels: []sentinel.Instance{at("n1:26379", true)}})
 }
 
-// A witness has no guard, and names the primary by itself.
-func TestAWitnessAnswersClients(t *testing.T) {
+// A witness has no guard, so its agent tells Sentinel clients which node is the primary.
+func TestWitnessServesSentinelClients(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	var serving sync.WaitGroup

@@ -84,7 +84,7 @@ func New(cfg Config) *Notifier {
 	return n
 }
 
-// confirmed implements hooks.Config.Confirmed. During a pause, the operator is in charge.
+// confirmed implements hooks.Config.Confirmed. It returns false during a pause or a failover.
 func (n *Notifier) confirmed() bool {
 	s, _ := n.cfg.Store.State()
 	switch l := s.Primary.Lease; {

@@ -34,8 +34,8 @@ func New(collect func() model.NodeStatus) *Board {
 // Refresh collects the status. It returns it with a channel that is closed at the next change.
 func (b *Board) Refresh() (model.NodeStatus, <-chan struct{}) { return b.refresh(false) }
 
-// Announce is Refresh after a change of the replicated state, which always counts as a change. The
-// applied index alone does not, because each renewal of the primary's lease advances it.
+// Announce is like Refresh, but always wakes the waiters. Call it when the replicated state
+// changes. A new applied index alone wakes no one, because each lease renewal advances it.
 func (b *Board) Announce() { b.refresh(true) }
 
 func (b *Board) refresh(changed bool) (model.NodeStatus, <-chan struct{}) {
@@ -53,7 +53,7 @@ func (b *Board) refresh(changed bool) (model.NodeStatus, <-chan struct{}) {
 	return next, b.changed
 }
 
-// significant clears the fields that the runner's sequence number or Announce covers.
+// significant returns s without the fields whose changes the runner or Announce signals.
 func significant(s model.NodeStatus) model.NodeStatus {
 	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
 	s.Seq, s.Applied, s.Backup = 0, 0, nil
