@@ -21,8 +21,8 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 		if c == nil {
 			c = s.registry.get(r.PathValue("name"))
 		}
-		// An unknown cluster gets 401 too. A 404 would reveal which names exist, and would tell an
-		// agent that this is a minimal server.
+		// An unknown cluster gets 401 too. A 404 would reveal which names exist, and would make an
+		// agent conclude that this is a minimal server, one that lacks the optional routes.
 		ok := c != nil && c.tokenFile == ""
 		if c != nil && !ok {
 			token, err := source.ReadToken(c.tokenFile)
@@ -31,7 +31,7 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 				http.Error(w, "the api-server cannot read its token file", http.StatusServiceUnavailable)
 				return
 			}
-			ok = err == nil && equal(bearer(r), token) // the directory reports the error
+			ok = err == nil && equal(bearer(r), token) // in a fleet, the directory scan reports the error
 		}
 		if !ok {
 			if c != nil {
@@ -45,7 +45,7 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 	}
 }
 
-// withHosts adapts a handler of host requests.
+// withHosts wraps a handler that needs the cluster's hosts.
 func withHosts(handle func(http.ResponseWriter, *http.Request, *hosts)) clusterHandler {
 	return func(w http.ResponseWriter, r *http.Request, c *cluster) {
 		h := c.hosts.Load()

@@ -37,13 +37,13 @@ type cluster struct {
 	mu     sync.Mutex // serializes reports
 	bucket bucket
 	sample fleet.Sample // the newest
-	// formerID is the cluster ID that reported before the current one, and alternated is when a
-	// former one last came back.
+	// formerID is the cluster ID in the reports before the ID last changed. alternated is when the
+	// ID last changed back to formerID.
 	formerID   string
 	alternated time.Time
 }
 
-// received is a report and what was derived from it. It is immutable.
+// received is a status report with its summary and other derived values. It is immutable.
 type received struct {
 	packed   []byte // compressed, because reports are most of the server's memory; nil if none
 	readable bool   // the JSON is a model.Report
@@ -57,7 +57,7 @@ type received struct {
 	firstEvent, lastEvent uint64
 }
 
-// newCluster returns a cluster with whatever the store remembers of it.
+// newCluster returns a cluster, initialized from any data that the store has for it.
 func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cluster {
 	c := &cluster{name: name, key: key, tokenFile: tokenFile, registry: g, log: log}
 	c.document = document{changed: make(chan struct{}), notify: c.touch,
@@ -71,7 +71,7 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 			raw, packed = clean, pack(clean)
 			g.store.PutReport(key, packed, at)
 		}
-		last, _, _ = derive(raw, packed, at) // one that is too large counts as unreadable
+		last, _, _ = derive(raw, packed, at) // a report that is too large counts as unreadable
 	}
 	last.outages, err = g.store.Outages(key)
 	g.readFailed(err)
@@ -84,7 +84,7 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 	return c
 }
 
-// touch announces a change to the readers.
+// touch tells the clients of the read API that the cluster has changed.
 func (c *cluster) touch() { c.registry.announce(&c.revision) }
 
 func (c *cluster) mayReport(now time.Time) bool {
@@ -93,7 +93,7 @@ func (c *cluster) mayReport(now time.Time) bool {
 	return c.bucket.take(now)
 }
 
-// derive decodes and summarizes a report. If it exceeds a limit, next is an unreadable one.
+// derive decodes and summarizes a report. If the report exceeds a limit, next is marked unreadable.
 func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, tooLarge error) {
 	next = &received{packed: packed}
 	err := json.Unmarshal(raw, &r)
@@ -102,7 +102,8 @@ func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, t
 		err = tooLarge
 	}
 	if err == nil {
-		// Some times can be decoded but not encoded, which would fail the list of all clusters.
+		// JSON can decode some timestamps that it cannot encode again. One such summary would break
+		// the response that lists all clusters.
 		next.summary = fleet.Summarize(r)
 		_, err = json.Marshal(next.summary)
 	}
@@ -123,13 +124,13 @@ func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, t
 	return next, r, nil
 }
 
-// overtakeWindow is how long after a leader's report one from an earlier term is ignored. It is
-// limited because the term starts again after disaster recovery.
+// overtakeWindow is how long after a leader's report the server ignores reports from earlier Raft
+// terms. It cannot ignore them forever, because disaster recovery resets the term.
 const overtakeWindow = 10 * time.Second
 
 // record makes raw the last report, unless it is too large or is a former leader's delayed report.
 func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge error) {
-	raw = redact.JSON(raw) // older agents do not
+	raw = redact.JSON(raw) // older agents do not redact their reports
 	next, r, tooLarge := derive(raw, pack(raw), now)
 	if tooLarge != nil {
 		return false, tooLarge
@@ -169,8 +170,8 @@ func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge err
 	return true, nil
 }
 
-// checkIdentity adds a problem to next while two clusters report under one name, because one's
-// reports would hide the other's failure. A single change of ID is a cluster that was re-created.
+// checkIdentity adds a problem to next while two clusters report under one name, because a healthy
+// one would hide the other's failure. An ID that changes only once means a re-created cluster.
 func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 	if old.readable && next.id != old.id {
 		if next.id == c.formerID {
@@ -186,15 +187,15 @@ func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 	}
 }
 
-// archive stores the events that the cluster no longer reports. A cluster keeps only its newest
-// events, and starts again if it is re-created.
+// archive stores the old events that are missing from the current report. A cluster keeps only its
+// newest events, and loses all of them if it is re-created.
 func (c *cluster) archive(old, current []model.Event) {
 	reported, series := eventSet(current), map[eventSeries]bool{}
 	for _, e := range current {
 		series[eventSeries{e.Code, e.First.UTC()}] = true
 	}
 	for _, e := range old {
-		// An event with a count has been replaced if the series continues.
+		// Skip an event that counts repeats if the report has a newer count of the same series.
 		if !reported[idOf(e)] && (e.Count == 0 || !series[eventSeries{e.Code, e.First.UTC()}]) {
 			c.registry.store.PutEvent(c.key, e)
 		}
@@ -224,8 +225,8 @@ func eventSet(events []model.Event) map[eventID]bool {
 	return set
 }
 
-// replaced returns the desired state that a new file would replace, or nil. After a restart of the
-// server, that is the one in the last report.
+// replaced returns the desired state that a new file would replace, or nil. After a server restart
+// nothing is being served yet, so it returns the accepted desired state from the last report.
 func (c *cluster) replaced() *model.Document {
 	raw, _, _, _ := c.document.now()
 	if served, err := parseFile(raw); err == nil {
@@ -238,7 +239,7 @@ func (c *cluster) replaced() *model.Document {
 	return &r.State.Accepted.Document
 }
 
-// summary returns the cluster's row of the fleet.
+// summary returns the cluster's entry in the list of all clusters.
 func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 	s := last.summary
 	s.Name, s.Revision, s.Desired = c.name, c.revision.Load(), c.document.describe()
@@ -247,7 +248,7 @@ func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 		staleAfter = 0
 	}
 	s = s.Judge(now, staleAfter, *c.notes.Load()...)
-	// Anyone can cause a rejection, so it only explains a lack of reports.
+	// Anyone can send a wrong token, so mention rejected requests only if reports are missing.
 	if s.Health == fleet.HealthStale && c.beingRejected(now) {
 		s.Problems = slices.Insert(s.Problems, 0, fleet.Problem{Health: fleet.HealthStale, Code: "wrong-token",
 			Text: "the api-server is rejecting requests for this cluster; source.token_file on its nodes " +
@@ -285,7 +286,6 @@ func pack(raw []byte) []byte {
 	return bytes.Clone(packed.Bytes())
 }
 
-// unpack reverses pack. It returns nil if packed is empty or damaged.
 func unpack(packed []byte) []byte {
 	z, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {

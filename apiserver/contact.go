@@ -9,14 +9,14 @@ import (
 const (
 	// minSilence allows for a leader election. A leader lists its hosts every 2 seconds.
 	minSilence = 15 * time.Second
-	// regularPolls is the number of host listings that shows a client to be a leader.
+	// regularPolls is how many host list requests show that the cluster polls regularly.
 	regularPolls = 3
 	// logRejectedEvery limits the log messages about one cluster's rejected requests.
 	logRejectedEvery = time.Minute
 )
 
-// contact follows a cluster's requests. They reveal a lost leader sooner than the reports do, which
-// an idle cluster sends only every 30 seconds.
+// contact tracks a cluster's requests. A leader polls often, so a gap in its requests reveals its
+// loss sooner than a gap in the reports, which an idle cluster sends only every 30 seconds.
 type contact struct {
 	mu               sync.Mutex
 	polls, open      int // host listings: all, and those in progress
@@ -27,7 +27,8 @@ type contact struct {
 // silentAfter returns how long a leader may make no request before its report is stale.
 func (g *registry) silentAfter() time.Duration { return max(minSilence, g.staleAfter/5) }
 
-// silentAt returns when the cluster counts as silent, or zero if its requests allow no conclusion.
+// silentAt returns when the cluster will count as silent if it sends no further request. It returns
+// zero if a request is in progress or the cluster does not poll regularly.
 func (c *cluster) silentAt() time.Time {
 	c.contact.mu.Lock()
 	defer c.contact.mu.Unlock()
@@ -42,7 +43,7 @@ func (c *cluster) silent(now time.Time) bool {
 	return !at.IsZero() && now.After(at)
 }
 
-// hear records a request, and adds to the number of host listings in progress.
+// hear records a request. listings is 1 when a host list request starts, and -1 when it finishes.
 func (c *cluster) hear(now time.Time, listings int) {
 	c.contact.mu.Lock()
 	defer c.contact.mu.Unlock()
@@ -51,8 +52,8 @@ func (c *cluster) hear(now time.Time, listings int) {
 	c.contact.polls += max(0, listings)
 }
 
-// asHeartbeat counts a handler's requests as contact. Only a report ends a silence, because agents
-// without a leader list the hosts too.
+// asHeartbeat counts a handler's requests as signs of a live leader. Once a cluster is silent, only
+// a report counts, because agents that have no leader also request the host list.
 func asHeartbeat(handle clusterHandler) clusterHandler {
 	return func(w http.ResponseWriter, r *http.Request, c *cluster) {
 		if now := time.Now(); !c.silent(now) {
@@ -63,7 +64,6 @@ func asHeartbeat(handle clusterHandler) clusterHandler {
 	}
 }
 
-// reject records a request for the cluster that had the wrong token.
 func (c *cluster) reject(r *http.Request, now time.Time) {
 	c.contact.mu.Lock()
 	due := now.Sub(c.contact.logged) >= logRejectedEvery
@@ -77,7 +77,6 @@ func (c *cluster) reject(r *http.Request, now time.Time) {
 	}
 }
 
-// beingRejected reports whether a request for the cluster has been rejected recently.
 func (c *cluster) beingRejected(now time.Time) bool {
 	c.contact.mu.Lock()
 	defer c.contact.mu.Unlock()

@@ -106,8 +106,8 @@ func (d *directory) refresh(ctx context.Context) {
 	}
 }
 
-// scan applies the files that the previous scan also saw, unless they may be incomplete. It reports
-// whether there are others.
+// scan reads the directories and applies each file that is unchanged since the previous scan and
+// looks complete. It reports whether any file needs another scan to confirm its content.
 func (d *directory) scan() (unconfirmed bool) {
 	documents, ignored, documentsErr := d.readDocuments()
 	d.writes.Follow(d.Dir)
@@ -127,7 +127,7 @@ func (d *directory) scan() (unconfirmed bool) {
 		d.ensure(name)
 		owners[token.value]++
 	}
-	viewerToken, _ := source.ReadToken(d.viewerTokenFile) // without one, no cluster shares it
+	viewerToken, _ := source.ReadToken(d.viewerTokenFile) // an unreadable viewer token equals no cluster's token
 	for _, c := range d.registry.all() {
 		token, hasToken := tokens[c.name]
 		if documents[c.name] == nil && !hasToken && documentsErr == nil && tokensErr == nil {
@@ -180,8 +180,8 @@ func (d *directory) scan() (unconfirmed bool) {
 	return unconfirmed
 }
 
-// observe adds a scan to the history of a cluster's file. If there are two files, only the signed
-// one is served, and that cannot be truncated unnoticed.
+// observe records this scan's reading of a cluster's file, to detect partial writes. Of two files
+// only the signed one is served, and it needs no tracking: truncating it makes it invalid.
 func (d *directory) observe(cluster string, files []file) *settle.File {
 	if d.history[cluster] == nil {
 		d.history[cluster] = &settle.File{}
@@ -309,8 +309,8 @@ func choose(name string, files []file) (file, error) {
 		strings.Join(names, " and "))
 }
 
-// clusterOf returns the cluster that a file is for. Hidden files and editors' temporary files have
-// no valid name or another suffix.
+// clusterOf returns the name of the cluster that a file belongs to. ok is false for hidden files
+// and editors' temporary files, whose names or suffixes are invalid.
 func clusterOf(file string, suffixes ...string) (name string, ok bool) {
 	suffix := filepath.Ext(file)
 	name = strings.TrimSuffix(file, suffix)
@@ -320,8 +320,8 @@ func clusterOf(file string, suffixes ...string) (name string, ok bool) {
 // readDocuments returns the desired state files by cluster. ignored describes files that look like
 // desired states but have no valid name.
 func (d *directory) readDocuments() (files map[string][]file, ignored, err error) {
-	// A root gives one view of a directory whose link is being swapped. It also keeps a link in a
-	// checkout from exposing another file, such as a token, in an error message.
+	// os.Root keeps all reads in one directory even if a symlink to it is swapped. It also keeps a
+	// symlink in a Git checkout from exposing another file, such as a token, in an error message.
 	root, err := os.OpenRoot(d.Dir)
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot read the directory of desired states: %w", err)

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// look is the polling interval for the file. A change counts once two polls agree.
+	// look is the polling interval for the file. A change is accepted once two polls agree.
 	look = 30 * time.Millisecond
 	// maxHold is the maximum duration of a long poll.
 	maxHold = time.Minute
@@ -36,7 +36,7 @@ type document struct {
 	notify  func()        // called after any change
 }
 
-// parseFile decodes a desired state. The agents check who signed it.
+// parseFile decodes a desired state. It leaves signature verification to the agents.
 func parseFile(raw []byte) (model.Document, error) { return source.Read(raw, "") }
 
 // watch follows a single cluster's file until ctx is done.
@@ -175,7 +175,6 @@ func setProblem(w http.ResponseWriter, problem string) {
 	}
 }
 
-// maxProblem is the length in bytes to which the description of a problem is cut.
 const maxProblem = 1000
 
 func cut(text string, size int) string { return strings.ToValidUTF8(text[:min(len(text), size)], "") }

@@ -264,7 +264,7 @@ func TestInvalidFileAffectsOnlyItsCluster(t *testing.T) {
 	}
 }
 
-func TestDirectoryChanges(t *testing.T) {
+func TestDirectoryChangesUpdateTheServedClusters(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders")
 	first := s.served("orders")

@@ -173,8 +173,8 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	return nil
 }
 
-// begin runs a host operation in the background and records it in under until it finishes. A
-// failure is not retried here, because the leader repeats its request.
+// begin runs a host operation in the background, and keeps name in the set under until it finishes.
+// A failure is not retried here, because the leader repeats its request.
 func (h *hosts) begin(under map[string]bool, name, what string, do func(context.Context) error) {
 	under[name] = true
 	h.workers.Go(func() {
@@ -201,7 +201,6 @@ func number(name string) int {
 	return n
 }
 
-// save writes the state file durably.
 func (h *hosts) save() error {
 	if h.path == "" {
 		return nil
@@ -213,7 +212,6 @@ func (h *hosts) save() error {
 	return atomicfile.Write(h.path, raw, 0o600)
 }
 
-// maxRequest is the maximum size of a host request in bytes.
 const maxRequest = 256 << 10
 
 func postDesiredHosts(w http.ResponseWriter, r *http.Request, h *hosts) {

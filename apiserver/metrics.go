@@ -68,7 +68,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// reported adds the metrics that need a current report.
+// reported adds the metrics that are valid only while the cluster's report is not stale.
 func (p *scrape) reported(s fleet.Summary) {
 	if s.Writes.Status != model.WritesUnknown {
 		p.all("fleet_writes_available", "Whether clients can write to the database; absent while that is unknown.",
@@ -83,7 +83,6 @@ func (p *scrape) reported(s fleet.Summary) {
 	}
 }
 
-// scrape collects the gauges of one scrape.
 type scrape struct {
 	out   chan<- prometheus.Metric
 	descs map[string]*prometheus.Desc

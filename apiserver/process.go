@@ -329,8 +329,8 @@ func (p *Process) Kill(ctx context.Context, name string) error {
 	}
 }
 
-// maxUnsure limits the polls spent on a process without arguments. One that never shows any is not
-// ours.
+// maxUnsure limits how often a process that shows no arguments is polled. If it never shows any, it
+// does not belong to the host.
 const maxUnsure = 50
 
 // processes returns the PIDs and start times of a host's processes. A database has its own session

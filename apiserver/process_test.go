@@ -220,7 +220,7 @@ func TestProcessIgnoresReusedPID(t *testing.T) {
 	}
 }
 
-func TestProcessCreateFails(t *testing.T) {
+func TestFailedProcessCreateLeavesNoHost(t *testing.T) {
 	t.Parallel()
 	p := newProcess(t, "obedient")
 	p.Prepare = func(context.Context, string, string) (apiserver.Command, error) {

@@ -22,7 +22,7 @@ const (
 	streamPause = 50 * time.Millisecond
 )
 
-// begin sets the headers of a response with data, and returns the writer for its body.
+// begin sets the headers of a read API response, and returns the writer for its body.
 func begin(w http.ResponseWriter, r *http.Request, contentType string) (out io.Writer, end func()) {
 	h := w.Header()
 	h.Set("Content-Type", contentType)
@@ -140,7 +140,7 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// feed remembers what one stream has sent.
+// feed tracks the revisions that one event stream has already sent to its client.
 type feed struct {
 	registry *registry
 	layout   uint64

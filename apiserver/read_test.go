@@ -172,7 +172,7 @@ func TestDamagedStoreDoesNotStopTheServer(t *testing.T) {
 	}
 }
 
-func TestStoreIsDamagedWhileInUse(t *testing.T) {
+func TestEventsAreServedAfterTheStoreIsDamaged(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders")
 	config := s.fleetConfig()
@@ -181,7 +181,7 @@ func TestStoreIsDamagedWhileInUse(t *testing.T) {
 	s.check(os.Truncate(config.Store, 0))
 	s.report("orders", healthy(1, 2))
 	s.report("orders", healthy(2, 3))
-	for range 2 { // the first read leaves bbolt's locks held
+	for range 2 { // the first read panics inside bbolt, which keeps its locks
 		if got := s.events("orders"); len(got) != 3 {
 			t.Errorf("the events are %v", got)
 		}
@@ -207,7 +207,7 @@ func TestBootstrapIsNotDowntime(t *testing.T) {
 	}
 }
 
-func TestTwoClustersUnderOneName(t *testing.T) {
+func TestTwoClustersUnderOneNameAreReportedAsAProblem(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, other := newSite(t, "orders"), healthy()

@@ -62,7 +62,7 @@ func TestSecretsAreNeitherServedNorStored(t *testing.T) {
 	}
 }
 
-func TestReportWithTooManyEvents(t *testing.T) {
+func TestReportWithTooManyEventsIsRejected(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders")
 	events := func(first, count uint64) (seqs []uint64) {

@@ -56,7 +56,7 @@ func newRegistry(config Config) *registry {
 	if config.Store == "" {
 		return g
 	}
-	// Clusters need their desired states and hosts more than anyone needs history, so go on.
+	// Run without the store if it fails: serving desired states matters more than history.
 	_ = os.MkdirAll(filepath.Dir(config.Store), 0o700) // Open reports the consequence
 	if store, err := fleetstore.Open(config.Store); err != nil {
 		g.setProblem(problemStore, "the clusters' status and history will not survive a restart of the "+
@@ -216,7 +216,7 @@ func (g *registry) Events(name string, limit int) (fleet.Events, bool) {
 	if c == nil {
 		return fleet.Events{}, false
 	}
-	// The report comes first: an event that leaves it in the meantime is then in both.
+	// Read the report before the store, so that an event archived in between is not missed.
 	events := c.last.Load().events()
 	if len(events) < limit {
 		older, err := g.store.Events(c.key)

@@ -13,8 +13,8 @@ import (
 	"ferryman/agent/source"
 )
 
-// The limits on reports, besides source.MaxReport and fleet.CheckLimits. An agent sends at most
-// four a second.
+// Limits on reports, in addition to source.MaxReport and fleet.CheckLimits. An agent sends at most
+// four reports a second.
 const (
 	reportsPerSecond = 10
 	reportBurst      = 50
@@ -43,7 +43,7 @@ func (b *bucket) take(now time.Time) bool {
 	return true
 }
 
-// postStatus stores a report's JSON, because readers may know fields that this server does not.
+// postStatus stores a report as raw JSON, to preserve fields that this server does not know.
 func (s *Server) postStatus(w http.ResponseWriter, r *http.Request, c *cluster) {
 	result := s.receive(w, r, c)
 	s.metrics.reports.WithLabelValues(result).Inc()

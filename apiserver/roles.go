@@ -18,7 +18,6 @@ type RoleProvisioner interface {
 	CreateFor(ctx context.Context, name string, roles []string) error
 }
 
-// maxRoles limits the roles in one host request.
 const maxRoles = 16
 
 func checkRoles(roles map[string]int) error {
@@ -33,8 +32,8 @@ func checkRoles(roles map[string]int) error {
 	return nil
 }
 
-// dealRoles spreads the requested services evenly over the hosts to create, less those that hosts
-// still being created will offer. The caller holds h.mu.
+// dealRoles assigns the requested roles evenly to the hosts in create. It first subtracts the roles
+// assigned to hosts that are still being created. The caller holds h.mu.
 func (h *hosts) dealRoles(requested map[string]int, create []string) {
 	maps.DeleteFunc(h.roles, func(name string, _ []string) bool { return !h.making[name] })
 	missing := maps.Clone(requested)

@@ -112,7 +112,7 @@ func New(config Config) (*Server, error) {
 	return s, nil
 }
 
-// singleKey is the single cluster's key in the store. Its name may differ from start to start.
+// singleKey is the store key of a server's only cluster, whose name may change between starts.
 const singleKey = ".single"
 
 func (c Config) singleName() string {

@@ -514,7 +514,7 @@ func TestFailedHostIsCreatedOnTheNextRequest(t *testing.T) {
 	})
 }
 
-func TestTermAndNamesSurviveARestart(t *testing.T) {
+func TestRaftTermAndHostNumbersSurviveARestart(t *testing.T) {
 	t.Parallel()
 	state := filepath.Join(t.TempDir(), "state.json")
 	f := &fleet{}
@@ -586,8 +586,8 @@ func BenchmarkPublishToFetch(b *testing.B) {
 	var took []time.Duration
 	for i := 0; b.Loop(); i++ {
 		b.StopTimer()
-		// The long poll is already pending at publication, whose timing varies relative to the file
-		// polling.
+		// Start the long poll before publishing. The delay varies, so that publication falls at
+		// different points of the server's polling interval.
 		type result struct {
 			etag string
 			err  error

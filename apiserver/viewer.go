@@ -19,8 +19,8 @@ import (
 	"ferryman/model"
 )
 
-// Viewer says who may read all clusters. A cluster's own token also reads that cluster. A server
-// for a single cluster without any token or proxy admits everyone, as its other routes do.
+// Viewer configures read access to all clusters. A cluster's own token also grants read access to
+// that cluster. A single-cluster server with no token and no proxy requires no authentication.
 type Viewer struct {
 	// TokenFile holds the viewer token and is read for each request. It must differ from every
 	// cluster's token.
@@ -65,7 +65,7 @@ func newViewers(config Config) (viewers, error) {
 	return v, nil
 }
 
-// tokens returns the tokens that admit a viewer now. A file that cannot be read admits nobody.
+// tokens returns the tokens that currently grant read access. An unreadable token file yields none.
 func (v *viewers) tokens() (all []string) {
 	for _, path := range v.tokenFiles {
 		if token, err := source.ReadToken(path); err == nil {
@@ -114,7 +114,7 @@ func (v *viewers) sign(message string) string {
 // cookieName differs between servers, because browsers share cookies among the ports of a host.
 func (v *viewers) cookieName() string { return "ferryman-" + v.sign("name")[:8] }
 
-// cookieValue covers the token, so that replacing the token ends its sessions.
+// cookieValue signs the token and the expiry, so replacing the token invalidates its sessions.
 func (v *viewers) cookieValue(token string, expires int64) string {
 	return fmt.Sprintf("%d.%s", expires, v.sign(fmt.Sprintf("session %d %s", expires, token)))
 }
@@ -145,7 +145,7 @@ func (s *Server) getSession(w http.ResponseWriter, r *http.Request) {
 // logs and the browser's storage.
 func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
 	allow(w, bodyTimeout)
-	// A page of another site cannot send this content type.
+	// Prevent CSRF: a page on another site cannot send this content type.
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
 		http.Error(w, "the content type must be application/json", http.StatusUnsupportedMediaType)
 		return

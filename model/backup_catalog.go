@@ -12,7 +12,7 @@ import (
 type BackupTraits struct {
 	// Incremental reports that a backup can build on the previous one.
 	Incremental bool `json:"incremental,omitempty"`
-	// PointInTime reports that the log is archived, so that a restore can end between backups.
+	// PointInTime reports that the WAL is archived, so that a restore can end between backups.
 	PointInTime bool `json:"pointInTime,omitempty"`
 	// PrimaryOnly reports that a replica cannot create a backup.
 	PrimaryOnly bool `json:"primaryOnly,omitempty"`
@@ -26,7 +26,7 @@ type BackupTraits struct {
 type Backup struct {
 	// ID is the name by which the engine's own tools know the backup.
 	ID string `json:"id"`
-	// Incremental reports that it needs the backups before it, back to the last full one.
+	// Incremental reports that a restore also needs the earlier backups, back to the last full one.
 	Incremental bool      `json:"incremental,omitempty"`
 	Began       time.Time `json:"began"`
 	Ended       time.Time `json:"ended"`
@@ -48,8 +48,9 @@ type RestoreRange struct {
 	End   Place `json:"end,omitzero"`
 }
 
-// Extend makes the range end at a later time. A range of a single moment is the end of a backup,
-// rounded down to a second. Once there are later commits, a restore can begin only a second later.
+// Extend makes the range end at a later time. A range of a single moment is a backup's end, rounded
+// down to a second. Extend moves its start to the next second, by which the backup had surely
+// ended.
 func (r *RestoreRange) Extend(to time.Time, end Place) {
 	if next := r.From.Truncate(time.Second).Add(time.Second); r.From.Equal(r.To) {
 		r.From = slices.MinFunc([]time.Time{next, to}, time.Time.Compare)
@@ -64,7 +65,7 @@ type Catalog struct {
 	// Ranges are ordered by time and do not overlap. Only engines with PointInTime have any.
 	Ranges []RestoreRange `json:"ranges,omitempty"`
 	// Gap is why the newest backup cannot be rolled forward to the running database, such as
-	// missing WAL. It causes a backup. If it is empty, the newest range grows as the log is
+	// missing WAL. A gap triggers a new backup. Without one, the newest range grows as WAL is
 	// archived.
 	Gap string `json:"gap,omitempty"`
 	// Omitted counts the older backups that Trimmed has left out.
@@ -128,7 +129,7 @@ type RestoreTarget struct {
 	FromBackup string `json:"fromBackup,omitempty"`
 }
 
-// NeedsSearch reports whether only the content of the archived log can show where t lies.
+// NeedsSearch reports whether locating t requires a search of the archived WAL.
 func (t RestoreTarget) NeedsSearch() bool {
 	return t.RestorePoint != "" || t.BeforeXID != 0 || t.AfterXID != 0
 }
@@ -186,8 +187,8 @@ func (t RestoreTarget) String() string {
 func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.999999 UTC") }
 
 // Base returns the backup from which a restore to t starts. Without pointInTime, a time selects the
-// last backup that ended by then. The backup is zero if it depends on a search of the log. The
-// error wraps ErrInvalid and says what can be restored instead.
+// last backup that ended by then. The result is zero if only a search of the WAL can determine it.
+// The error wraps ErrInvalid and says what can be restored instead.
 func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
 	usable := func(b Backup) bool { return t.Time.IsZero() || !b.Ended.After(t.Time) }
 	switch err := t.Check(pointInTime); {
@@ -242,8 +243,8 @@ func (c Catalog) chosenBase(t RestoreTarget) (Backup, error) {
 	return chosen, nil
 }
 
-// CheckSound fails if the backup with that ID is damaged, and names the alternatives.
-// Without a log, an earlier backup has other data, so the operator has to choose it.
+// CheckSound fails if the backup with that ID is damaged, and suggests an earlier one. Without a
+// WAL archive an earlier backup restores older data, so only the operator may choose it.
 func (c Catalog) CheckSound(id string, damaged []string) error {
 	if !slices.Contains(damaged, id) {
 		return nil
@@ -294,31 +295,30 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)
 }
 
-// mayHaveEnded reports whether the backup with which r begins may have ended by t, which is before
-// r. A backup's end is known to a second, and such a time was listed until the next commit.
+// mayHaveEnded reports whether the backup that starts r may have ended by t, a time just before r.
+// Its end is known only to a second, and t was listed as restorable until Extend moved r's start.
 func (c Catalog) mayHaveEnded(t time.Time, r RestoreRange) bool {
 	return slices.ContainsFunc(c.Backups, func(b Backup) bool {
 		return !b.Ended.After(t) && r.From.Sub(b.Ended) <= time.Second
 	})
 }
 
-// ArchiveStatus is how far a primary has archived its log.
+// ArchiveStatus says how far a primary has archived its WAL.
 type ArchiveStatus struct {
-	// Through is a time such that every earlier commit is in the repository, and End is the
-	// position up to which the log is there. They are zero if they are unknown, and count dropped
-	// log as archived.
+	// Through is a time before which every commit is in the repository, and End is the position up
+	// to which the WAL is there. Both are zero if unknown, and count dropped WAL as archived.
 	Through time.Time `json:"through,omitzero"`
 	End     Place     `json:"end,omitzero"`
-	// Pending is the size of the log that waits to be archived.
+	// Pending is the amount of WAL that is waiting to be archived.
 	Pending Bytes `json:"pending,omitempty"`
-	// Error is why archiving is failing, and FullIn the estimated time until the log fills the disk
+	// Error is why archiving is failing. FullIn is the estimated time until the WAL fills the disk
 	// or is dropped; zero if that is unknown.
 	Error  string   `json:"error,omitempty"`
 	FullIn Duration `json:"fullIn,omitempty"`
-	// Dropped is when log was last discarded without being archived. A backup follows.
+	// Dropped is when WAL was last discarded without being archived, which triggers a backup.
 	Dropped time.Time `json:"dropped,omitzero"`
-	// Altered is when the database last changed in a way that may need a new backup, as by
-	// CREATE TABLESPACE. A check of the repository follows.
+	// Altered is when the database last changed in a way that may need a new backup, as by CREATE
+	// TABLESPACE. Such a change triggers a check of the repository.
 	Altered time.Time `json:"altered,omitzero"`
 }
 
@@ -326,7 +326,7 @@ type ArchiveStatus struct {
 type RestorePoint struct {
 	// Backup is the ID of the backup from which the restore started.
 	Backup string `json:"backup"`
-	// End is the position that it reached, and Time that of its last commit, if known.
+	// End is the position that the restore reached, and Time the time of its last commit, if known.
 	End  Place     `json:"end,omitzero"`
 	Time time.Time `json:"time,omitzero"`
 }

@@ -33,10 +33,10 @@ type BackupPolicy struct {
 	Second *SecondBackupPolicy `json:"second,omitempty"`
 }
 
-// BackupBootstrap says what a new cluster restores. Without a target, that is everything.
+// BackupBootstrap selects the data that a new cluster restores, by default the latest.
 type BackupBootstrap struct {
-	// Repository is only read. If it is nil, the cluster restores from BackupPolicy.Repository and
-	// takes that over from the cluster that wrote it.
+	// Repository is a repository to restore from without writing to it. If it is nil, the cluster
+	// restores from BackupPolicy.Repository and becomes that repository's owner.
 	Repository *Repository `json:"repository,omitempty"`
 	Time       time.Time   `json:"time,omitzero"`
 	Backup     string      `json:"backup,omitempty"`
@@ -45,8 +45,8 @@ type BackupBootstrap struct {
 	BeforeXID    uint64 `json:"beforeXid,omitempty"`
 	AfterXID     uint64 `json:"afterXid,omitempty"`
 	FromBackup   string `json:"fromBackup,omitempty"`
-	// TakeOverFrom is the ID of the cluster from which the repository may be taken although that
-	// cluster's heartbeat is recent. It requires FormatOperations.
+	// TakeOverFrom is the ID of a cluster whose repository may be taken over even if its heartbeat
+	// is recent, which suggests that it is still running. It requires FormatOperations.
 	TakeOverFrom string `json:"takeOverFrom,omitempty"`
 }
 
@@ -149,7 +149,7 @@ const ParameterArchive = "backup-archive"
 // needs no rollout.
 const ArchiveAlways = "always"
 
-// withArchiving adds ParameterArchive to t, which the caller owns, if the engine needs it.
+// withArchiving adds ParameterArchive to t if the engine needs it. It may modify t's map.
 func (s State) withArchiving(t Target) Target {
 	value := "on"
 	if s.SecondBackups != nil && s.SecondBackups.Archiving {

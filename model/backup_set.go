@@ -49,7 +49,7 @@ type BackupSet struct {
 	*BackupState
 	Policy *BackupPolicy
 	Second bool
-	// Writable is false for the first repository of a standby cluster, which is the source's.
+	// Writable is false for a standby cluster's first repository, which the source cluster owns.
 	Writable bool
 }
 
@@ -86,8 +86,9 @@ func (s State) BackupEpoch() uint64 {
 	return s.Primary.Epoch
 }
 
-// ToKeep returns the BackupArgs.Keep of an expiry. It returns false if nothing may be removed,
-// because no backup has been verified yet. b may be nil.
+// ToKeep returns the ID of the backup that expiry must keep (BackupArgs.Keep): the last verified
+// one. ok is false if nothing may be removed, because no backup has been verified yet. b may be
+// nil.
 func (b *BackupSet) ToKeep() (id string, ok bool) {
 	switch {
 	case b == nil:
@@ -125,7 +126,7 @@ type secondError struct{ error }
 func (e secondError) Error() string { return secondAdvice.Replace(e.error.Error()) }
 func (e secondError) Unwrap() error { return e.error }
 
-// AdviseFor returns err, whose advice assumes the first repository, with advice for the one meant.
+// AdviseFor rewrites the keys and commands in err for the second repository, if second is set.
 func AdviseFor(second bool, err error) error {
 	if err == nil || !second {
 		return err

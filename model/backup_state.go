@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// Operations on backups. They require FormatControls. All but OpRestoreActivate run in a lane of
-// their own: their steps name the service in Args.Backup and leave Step.Service empty.
+// Operations on backups. They require FormatControls. All but OpRestoreActivate run concurrently
+// with the node's other steps, so they name the service in Args.Backup and leave Step.Service
+// empty.
 const (
-	OpBackupPrepare   Op = "backup-prepare"   // create the repository and archive all log so far
+	OpBackupPrepare   Op = "backup-prepare"   // create the repository and archive all WAL so far
 	OpBackupCreate    Op = "backup-create"    // take a backup
 	OpBackupVerify    Op = "backup-verify"    // restore the newest backup to a scratch directory
 	OpBackupExpire    Op = "backup-expire"    // remove the backups that retention no longer needs
@@ -17,7 +18,7 @@ const (
 	OpRestoreDiscard  Op = "restore-discard"  // remove the copy
 )
 
-// InBackupLane reports whether the operation runs beside all other steps of its node.
+// InBackupLane reports whether the operation may run concurrently with its node's non-backup steps.
 func (o Op) InBackupLane() bool {
 	switch o {
 	case OpBackupPrepare, OpBackupCreate, OpBackupVerify, OpBackupExpire, OpRestoreCopy, OpRestoreDiscard:
@@ -37,7 +38,7 @@ const (
 	RequestBackup        RequestKind = "backup"         // take a backup now
 	RequestFullBackup    RequestKind = "full-backup"    // take a full backup now
 	RequestVerifyBackup  RequestKind = "verify-backup"  // verify the newest backup now
-	RequestListBackups   RequestKind = "list-backups"   // archive all log so far and reread the catalog
+	RequestListBackups   RequestKind = "list-backups"   // archive all WAL so far and reread the catalog
 	RequestRestore       RequestKind = "restore"        // restore to Restore, on Node if it is set
 	RequestCancelRestore RequestKind = "cancel-restore" // withdraw a restore before its commit
 )
@@ -60,10 +61,10 @@ const (
 type BackupArgs struct {
 	// Service is the name of the service whose engine runs the step.
 	Service string `json:"service"`
-	// Repository is the String of the repository for which the step was planned. The node takes the
-	// settings from the desired state, which it has verified.
+	// Repository identifies, by Repository.String, the repository that the step was planned for.
+	// The node reads its settings from the desired state, which the node has verified itself.
 	Repository string `json:"repository"`
-	// Second reports that it is the second repository. It requires FormatOperations.
+	// Second reports that the step uses the second repository. It requires FormatOperations.
 	Second bool `json:"second,omitempty"`
 	// Full makes a backup a full one.
 	Full bool `json:"full,omitempty"`
@@ -86,9 +87,9 @@ type BackupResult struct {
 	Backup string `json:"backup,omitempty"`
 	// Restored is what a verification or restore reached.
 	Restored *RestorePoint `json:"restored,omitempty"`
-	// Damaged reports that the step failed because the backup is unusable, and Invalid that it
-	// failed because of its arguments or, for a preparation, because the repository is another
-	// cluster's. A retry helps in neither case.
+	// Damaged reports that the step failed because the backup is unusable. Invalid reports that its
+	// arguments were wrong or, for OpBackupPrepare, that another cluster owns the repository. A
+	// retry helps in neither case.
 	Damaged bool `json:"damaged,omitempty"`
 	Invalid bool `json:"invalid,omitempty"`
 	// Partial reports that the failed step has left incomplete data in the running database.
@@ -107,7 +108,7 @@ type BackupProgress struct {
 // BackupState is what the cluster remembers of one repository. It outlasts the step history, and
 // starts afresh when the repository changes. Its times are those of the leader.
 type BackupState struct {
-	// Repository is the String of the repository, and Since when the cluster began to use it.
+	// Repository is the result of Repository.String, and Since when the cluster began to use it.
 	Repository string    `json:"repository"`
 	Since      time.Time `json:"since"`
 	// Archiving reports that the database's Target has ParameterArchive.
@@ -124,11 +125,12 @@ type BackupState struct {
 	PreparedEpoch uint64 `json:"preparedEpoch,omitempty"`
 	// Full is when the last successful full backup began.
 	Full time.Time `json:"full,omitzero"`
-	// FullFrom is not zero while a full backup is required. It is the lowest step ID that counts.
+	// FullFrom is nonzero while a full backup is required. Only a step from this ID on satisfies
+	// it.
 	FullFrom uint64 `json:"fullFrom,omitempty"`
 	// Verified is the last successful verification.
 	Verified *Verification `json:"verified,omitempty"`
-	// Damaged are the IDs of the listed backups whose verification found them or their log damaged.
+	// Damaged are the IDs of the listed backups in whose data or WAL a verification found damage.
 	Damaged []string `json:"damaged,omitempty"`
 	// DamagedOn is the node that took the last of those backups, if that is known. It requires
 	// FormatOperations.
@@ -138,11 +140,11 @@ type BackupState struct {
 	// TakeOver is set from a standby cluster's promotion until it owns the repository. For the
 	// second repository it is set after a disaster recovery instead, and the owner must be down.
 	TakeOver bool `json:"takeOver,omitempty"`
-	// CheckOwnerFrom is when a TakeOver after a forced promotion begins to require that the owner
-	// is silent. It requires FormatOperations.
+	// CheckOwnerFrom applies after a forced promotion. From this time on, a TakeOver requires that
+	// the previous owner's heartbeat has stopped. It requires FormatOperations.
 	CheckOwnerFrom time.Time `json:"checkOwnerFrom,omitzero"`
-	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
-	// Those of both repositories are in the first of State.BackupSets.
+	// Leftovers are the nodes that may still have the files of an abandoned restore or
+	// verification. The first entry of State.BackupSets records them for both repositories.
 	Leftovers []NodeID `json:"leftovers,omitempty"`
 }
 
@@ -171,8 +173,8 @@ func (b *BackupState) SoundBackups() (sound []Backup) {
 	return sound
 }
 
-// HasOwned reports whether the cluster has owned the repository since it began to use it, or was
-// last promoted.
+// HasOwned reports whether the cluster has claimed the repository, by a successful OpBackupPrepare,
+// since it began to use the repository or was last promoted.
 func (b *BackupState) HasOwned() bool { return b.Prepare.Step > 0 && !b.Prepare.Began.Before(b.Since) }
 
 // Attempts returns the record of a recurring operation, or nil for any other.
@@ -219,7 +221,7 @@ type RestorePhase string
 
 // The phases of a restore, in order. It can be cancelled before RestoreActivating.
 const (
-	RestorePreparing  RestorePhase = "preparing"  // the log is being archived and a node chosen
+	RestorePreparing  RestorePhase = "preparing"  // the WAL is being archived and a node chosen
 	RestoreCopying    RestorePhase = "copying"    // the node restores beside its data
 	RestoreReady      RestorePhase = "ready"      // the copy has reached the target
 	RestoreFencing    RestorePhase = "fencing"    // the primary's writes are being stopped
@@ -236,9 +238,9 @@ type Restore struct {
 	Target RestoreTarget `json:"target,omitzero"`
 	By     string        `json:"by"`
 	Began  time.Time     `json:"began"`
-	// Second reports that it reads the second repository. It requires FormatOperations.
+	// Second reports that the restore reads the second repository. It requires FormatOperations.
 	Second bool `json:"second,omitempty"`
-	// Bootstrap reports that it creates the cluster's first database.
+	// Bootstrap reports that the restore creates the cluster's first database.
 	Bootstrap bool         `json:"bootstrap,omitempty"`
 	Phase     RestorePhase `json:"phase"`
 	// Since is when the phase began, and FirstStep the lowest step ID that can belong to it.
@@ -248,7 +250,7 @@ type Restore struct {
 	Node   NodeID `json:"node,omitempty"`
 	Slot   string `json:"slot,omitempty"`
 	Pinned NodeID `json:"pinned,omitempty"`
-	// Failures counts the failed attempts to make the copy. The last one was on Failed.
+	// Failures counts the failed attempts to make the copy. Failed is the node of the last one.
 	Failures int    `json:"failures,omitempty"`
 	Failed   NodeID `json:"failed,omitempty"`
 	// Restored is what the copy contains, once it is ready.
@@ -271,8 +273,8 @@ func (r *Restore) Committed() bool { return r.In(RestoreActivating) || r.In(Rest
 // BlocksWrites reports whether r is replacing the primary. r may be nil.
 func (r *Restore) BlocksWrites() bool { return r.In(RestoreFencing) || r.Committed() }
 
-// AwaitsBootstrap reports whether a new cluster with roles has yet to restore the backup that
-// backups.bootstrap names. Its servers must run first, so it is Initialised already.
+// AwaitsBootstrap reports whether a new cluster with roles has yet to restore the backup named in
+// backups.bootstrap. That restore needs running servers, so State.Initialised is already true.
 func (s State) AwaitsBootstrap() bool {
 	return s.Blank && s.Accepted != nil && s.Accepted.Document.Backups != nil &&
 		s.Accepted.Document.Backups.Bootstrap != nil
@@ -309,7 +311,6 @@ func (s State) BackupNode(second bool, id string) NodeID {
 	return ""
 }
 
-// isBackup reports whether r concerns backups.
 func (r Request) isBackup() bool {
 	switch r.Kind {
 	case RequestBackup, RequestFullBackup, RequestVerifyBackup, RequestListBackups, RequestRestore, RequestCancelRestore:

@@ -38,7 +38,6 @@ type BackupStatus struct {
 	Problems []string `json:"problems,omitempty"`
 }
 
-// minBackupGrace is the least time by which a backup must be late to be overdue.
 const minBackupGrace = 10 * time.Minute
 
 // BackupStatus is BackupStatusOf the first repository.
@@ -83,7 +82,7 @@ func (r Report) BackupStatusOf(second bool) *BackupStatus {
 	if out.Last != nil {
 		out.Gap = b.Catalog.Gap
 	}
-	// The catalog cannot show this gap while the repository is unreachable.
+	// Report dropped WAL directly: the catalog is not updated while the repository is unreachable.
 	if a := out.Archive; a != nil && out.Last != nil && a.Dropped.After(b.Create.Began) {
 		out.Gap = "WAL was discarded without reaching the repository, most recently at " +
 			timestamp(a.Dropped.Truncate(time.Second))
@@ -100,12 +99,12 @@ func (b *BackupState) withoutSuspectTimes(ranges []RestoreRange) (kept []Restore
 			if backup.Ended.After(r.To) || b.Suspect(i) != sound {
 				continue
 			}
-			// The backup begins or ends a suspect period.
+			// This backup switches between sound and suspect times. Before r, that needs no split.
 			if sound = !sound; !backup.Ended.After(r.From) {
 				continue
 			}
 			if sound {
-				// It may have ended later within that second.
+				// Ended is rounded down to a second, so start up to a second later.
 				r.From, r.Start = backup.Ended.Add(min(time.Second, r.To.Sub(backup.Ended))), backup.End
 			} else {
 				kept = append(kept, RestoreRange{From: r.From, To: backup.Ended, Start: r.Start, End: backup.End})
@@ -122,7 +121,8 @@ func (b *BackupState) withoutSuspectTimes(ranges []RestoreRange) (kept []Restore
 func (v View) Archive(s State) *ArchiveStatus { return v.ArchiveOf(s, false) }
 
 // ArchiveOf returns the primary's archiving status for the first or the second repository, or nil
-// if it is unknown. In a standby cluster every node archives the same log, so the best one counts.
+// if it is unknown. In a standby cluster every node archives the same WAL, so the best status
+// counts.
 func (v View) ArchiveOf(s State, second bool) (best *ArchiveStatus) {
 	if second && s.Standby != nil {
 		for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
@@ -145,8 +145,8 @@ func (v View) ArchiveOf(s State, second bool) (best *ArchiveStatus) {
 	}
 }
 
-// isBetterThan prefers the node that has archived more. Among equals an error counts, because a
-// node that receives no log has nothing to fail at.
+// isBetterThan reports whether a has archived more WAL than other. In a tie a status with an error
+// wins, because a node that receives no WAL reports no error even if archiving is broken.
 func (a *ArchiveStatus) isBetterThan(other *ArchiveStatus) bool {
 	return other == nil || cmp.Or(cmp.Compare(a.End.Position, other.End.Position),
 		cmp.Compare(a.Error, other.Error), a.Through.Compare(other.Through)) > 0
@@ -157,7 +157,7 @@ func (s State) ArchiveContinues(a *ArchiveStatus) bool {
 	return s.Backups != nil && s.Backups.ContinuedBy(a, s.Primary.Epoch)
 }
 
-// ContinuedBy reports whether the log that is archived in an epoch extends the catalog's newest
+// ContinuedBy reports whether the WAL that is archived in an epoch extends the catalog's newest
 // range. After a change of the primary, that is unknown until the catalog has been read again.
 func (b *BackupState) ContinuedBy(a *ArchiveStatus, epoch uint64) bool {
 	return b.Catalog.Gap == "" && b.PreparedEpoch == epoch && !a.Dropped.After(b.Create.Began)
@@ -190,7 +190,7 @@ func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
 	case a == nil || a.Error == "":
 	case a.Pending == 0:
 		add("archiving is failing: %s", Brief(a.Error))
-	case a.FullIn > 0 && !s.Second: // whose WAL is dropped before the disk is full
+	case a.FullIn > 0 && !s.Second: // the second repository's WAL is dropped before the disk fills
 		add("WAL archiving is failing (%s of WAL waiting, disk space for about %s more): %s",
 			a.Pending.Human(), Period(max(time.Minute, a.FullIn.Std().Round(time.Minute))), Brief(a.Error))
 	default:

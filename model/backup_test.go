@@ -31,7 +31,7 @@ func catalogWithGap() model.Catalog {
 	}
 }
 
-func TestTheSecondInWhichABackupEndedStaysRestorable(t *testing.T) {
+func TestBackupEndTimeStaysRestorableAfterTheRangeGrows(t *testing.T) {
 	t.Parallel()
 	c := model.Catalog{
 		Backups: []model.Backup{{ID: "f1", Ended: hour(1)}},

@@ -21,7 +21,7 @@ type Document struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// Nodes is the number of database nodes, not counting witnesses.
 	Nodes int `json:"nodes"`
-	// ConfirmShrink must equal Nodes if Nodes is less than half of its previous value.
+	// ConfirmShrink guards against typos: it must equal Nodes if Nodes drops by more than half.
 	ConfirmShrink int                `json:"confirmShrink,omitempty"`
 	Database      Database           `json:"database,omitzero"`
 	Agent         AgentSpec          `json:"agent,omitzero"`
@@ -77,7 +77,7 @@ type FailoverPolicy struct {
 	Mode        FailoverMode `json:"mode,omitempty"`
 	LeaseTTL    Duration     `json:"leaseTTL,omitempty"`
 	MaxLagBytes Bytes        `json:"maxLagBytes,omitempty"`
-	// ZeroLag makes a MaxLagBytes of zero mean no lag, instead of the default.
+	// ZeroLag marks a MaxLagBytes of zero as explicit: no lag is allowed, and no default applies.
 	ZeroLag bool `json:"-"`
 	// Failback switches over to a node with a higher FailoverPriority than the primary, within
 	// Policy.Windows. It requires FormatOperations.
@@ -150,8 +150,8 @@ func (r Release) Digest() string {
 	return ""
 }
 
-// Binding returns a release's key and digest. Nodes record the bindings of the documents that they
-// have verified, and use them in requests to the installer.
+// Binding joins a release's key and digest. Each node records the bindings in the desired states
+// that it has verified, and names a release by its binding in requests to the installer.
 func Binding(key string, r Release) string { return key + " " + r.Digest() }
 
 // ReleaseKey is the key of a release in Document.Releases.
@@ -166,7 +166,7 @@ type Policy struct {
 	// Canary is the number of nodes that are updated before the bake time.
 	Canary *int     `json:"canary,omitempty"`
 	Bake   Duration `json:"bake,omitempty"`
-	// ZeroBake makes a Bake of zero mean no bake time, instead of the default.
+	// ZeroBake marks a Bake of zero as explicit: there is no bake time, and no default applies.
 	ZeroBake bool `json:"-"`
 	// MinHealthy is how long an updated node must be healthy before the rollout continues.
 	MinHealthy       Duration `json:"minHealthy,omitempty"`
@@ -282,7 +282,7 @@ type Target struct {
 	Version           string            `json:"version,omitempty"`
 	RestartGeneration uint64            `json:"restartGeneration,omitempty"`
 	Parameters        map[string]string `json:"parameters,omitempty"`
-	// Versions are those of the roles that do not run Version; see For.
+	// Versions maps each role that does not run Version to its own version; see For.
 	Versions map[string]string `json:"versions,omitempty"`
 }
 

@@ -21,7 +21,7 @@ type Event struct {
 	Step uint64 `json:"step,omitempty"`
 	// Epoch is the primary's epoch at the time.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// Loss accompanies EventDataLoss from FormatControls on.
+	// Loss identifies the lost writes of an EventDataLoss. It requires FormatControls.
 	Loss Loss   `json:"loss,omitzero"`
 	Text string `json:"text"`
 	// Bad marks an event that needs an operator's attention.
@@ -36,8 +36,8 @@ type Event struct {
 type Loss struct {
 	// Node had the writes.
 	Node NodeID `json:"node"`
-	// Held is the position that Node had reached. Its Position is zero if the whole history is in
-	// doubt.
+	// Held is the position that Node had reached. Its Position is zero if any write in that history
+	// may be lost.
 	Held Place `json:"held"`
 	// Kept is the position from which the primary continued, if it is known.
 	Kept Place `json:"kept,omitzero"`

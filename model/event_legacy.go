@@ -17,8 +17,8 @@ func legacyMemberName(e Event) string {
 	return name
 }
 
-// legacyDescribesLoss reports whether e is a data-loss event that names the node and the places of
-// l, either as Place prints them or as older agents did.
+// legacyDescribesLoss reports whether e is a data-loss event whose text names the node and the
+// positions in l, in either the current format or that of older agents.
 func legacyDescribesLoss(e Event, node string, l Loss) bool {
 	if e.Kind != "data" || !e.ReportsDataLoss() {
 		return false

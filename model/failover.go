@@ -23,8 +23,8 @@ type Failover struct {
 	To NodeID `json:"to,omitempty"`
 	// Dead reports that the operator confirmed that the old primary is down.
 	Dead bool `json:"dead,omitempty"`
-	// Proof describes how the old primary is known to accept no writes; empty until it is. Survey
-	// is the ID of the first step after that, from which position reports count.
+	// Proof says how the old primary is known to be fenced, and is empty until then. Survey is the
+	// ID of the first step after that; only the positions reported from that step on count.
 	Proof  string `json:"fenced,omitempty"`
 	Survey uint64 `json:"survey,omitempty"`
 	// Fenced is a read-only copy of Proof.
@@ -56,7 +56,8 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
-			// It may have resynchronized by itself and confirmed writes, so it proves nothing.
+			// A superseded node that is on the primary's history may have resynchronized by itself
+			// and confirmed writes. Treat it as if it had not responded.
 			if h.History != "" && h.History == s.Primary.History {
 				continue
 			}
@@ -84,8 +85,8 @@ func (s State) Survey() []Held {
 	return all
 }
 
-// unrecordedHistory returns the history that the old primary reports and that it started without
-// recording it before it failed, or "". Before FormatKeys it counts as any other.
+// unrecordedHistory returns the history (timeline) that the old primary's promotion started, if the
+// primary failed before it was recorded. Otherwise, and always before FormatKeys, it returns "".
 func (s State) unrecordedHistory(survey []Held) string {
 	for _, h := range survey {
 		if h.Node == s.Failover.From && h.Rank == 0 && s.Order(h.History) == 0 && s.promoting() && s.Format >= FormatKeys {
@@ -141,9 +142,9 @@ func (s State) FailoverSuspension(now time.Time) string {
 		len(recent), failoverWindow, until.UTC().Format("15:04:05 MST"))
 }
 
-// Holders returns the members that an acknowledged write may depend on: all that have services,
-// except the primary, those that are committed to be outside the synchronous set, and those whose
-// data a major upgrade has not converted to the cluster's version.
+// Holders returns the members that may have the only surviving copy of an acknowledged write. These
+// are all members with services, except the primary, lost members, those in State.Asynchronous, and
+// those whose data a major upgrade has not converted to the cluster's version.
 func (s State) Holders() (ids []NodeID) {
 	for id, m := range s.Members {
 		excluded := s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, id) ||
@@ -204,7 +205,7 @@ func (s State) barred(id NodeID) bool {
 func (s State) promoting() bool {
 	unknown := false
 	for _, st := range s.Ledger {
-		// A failover may have given the same node a newer epoch since.
+		// Earlier epochs count too: a failover may since have chosen the same node again.
 		if st.Op == OpPromote && (st.Args.Epoch == s.Primary.Epoch || s.Format >= FormatOperations) {
 			unknown = !st.Outcome.Done() && st.Node == s.Primary.Node
 		}
@@ -212,9 +213,9 @@ func (s State) promoting() bool {
 	return unknown
 }
 
-// stranded reports whether h is the position of an old primary that cannot be started. Its unsent
-// writes are then treated as if its host were lost, provided that enough replicas have reported to
-// cover all acknowledged writes. It is always false before FormatKeys.
+// stranded reports whether h is the position of an old primary that cannot be started. The writes
+// that only it has are then given up as if its host were lost, provided that enough replicas have
+// reported to cover all acknowledged writes. It is always false before FormatKeys.
 func (s State) stranded(h Held, survey []Held) bool {
 	holders, sound := s.Holders(), 0
 	for _, o := range survey {
@@ -225,14 +226,15 @@ func (s State) stranded(h Held, survey []Held) bool {
 	if h.Node != s.Failover.From || s.Format < FormatKeys || sound < s.Required() {
 		return false
 	}
-	// A primary that was chosen and never became writable is still on the previous history. If
-	// that history's synchronous count did not carry over, only all holders together are safe.
+	// A primary that was chosen but never became writable is still on the previous history. If no
+	// synchronous replica count is recorded, every holder must report to cover all writes.
 	neverWrote := s.Format >= FormatControls && h.Rank == 1 && s.Primary.History == "" &&
 		(s.Required() > 0 || sound == len(holders))
 	if h.Rank != 2 && !neverWrote {
 		return false
 	}
-	// Count since the last promotion. A successful start may still have exited during recovery.
+	// Count the starts since the last promotion. Even after a successful start, the server may have
+	// exited during recovery.
 	starts, promotions, failed := 0, 0, false
 	for _, st := range s.Ledger {
 		switch {
@@ -259,7 +261,8 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 		}
 		switch ahead := h.Rank != best.Rank || h.Position != best.Position; {
 		case ahead && s.barred(h.Node):
-			// Treat the node as if it had not responded: the others must form the quorum.
+			// This node is ahead but may not be promoted. The others must form the quorum without
+			// it.
 			if slices.Contains(holders, h.Node) {
 				passedOver++
 			}

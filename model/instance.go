@@ -15,8 +15,8 @@ type Traits struct {
 	// Roles describe the tiers of an engine whose services Ferryman places in a Topology. They are
 	// empty for an engine that runs every service that a host declares.
 	Roles []RoleTraits `json:"roles,omitempty"`
-	// MaxDownPerGroup is how many services of one Instance.Group may be down at
-	// once; zero means that only the rollout's budget counts.
+	// MaxDownPerGroup is how many services of one Instance.Group may be down at once. Zero means
+	// that only the rollout's overall limit on unavailable nodes applies.
 	MaxDownPerGroup int `json:"maxDownPerGroup,omitempty"`
 	// FenceStops reports that fencing stops the process, which restarts read-only. Otherwise a
 	// fenced instance keeps running and serving its replicas.
@@ -68,8 +68,8 @@ type Instance struct {
 	// See Place.
 	History  string `json:"history,omitempty"`
 	Position uint64 `json:"position,omitempty"`
-	// Unproven is how far the data of a restarted instance probably extend beyond Position, which
-	// is then only the last position that the engine can prove.
+	// Unproven is how far a restarted instance's data probably extend beyond Position. If it is
+	// set, Position is only a lower bound.
 	Unproven Bytes `json:"unproven,omitempty"`
 	// Before is the last position in the previous history, or nil if the agent has seen no other.
 	Before *Place `json:"before,omitempty"`
@@ -78,11 +78,11 @@ type Instance struct {
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
 	// look it up only when a pause ends.
 	Fork uint64 `json:"fork,omitempty"`
-	// Following is the address of the primary that it is configured to replicate from.
+	// Following is the address of the primary that the instance is configured to replicate from.
 	Following string `json:"following,omitempty"`
-	// Streaming reports that it is connected to that primary and has caught up.
+	// Streaming reports that the instance is connected to that primary and has caught up.
 	Streaming bool `json:"streaming,omitempty"`
-	// Diverged reports that its data are not a prefix of the primary's history.
+	// Diverged reports that the instance has changes that are not in the primary's history.
 	Diverged bool `json:"diverged,omitempty"`
 	// Lag is the replication lag as the replica itself measures it.
 	Lag Bytes `json:"lag,omitempty"`
@@ -100,7 +100,7 @@ type Instance struct {
 	// Membership is nil for an engine without Traits.Roles.
 	Membership *Membership `json:"membership,omitempty"`
 	Healthy    bool        `json:"healthy"`
-	// Reason says why it is not healthy.
+	// Reason says why the instance is not healthy.
 	Reason string `json:"reason,omitempty"`
 	// Unobservable is why the agent cannot query a server that is provably alive, for example
 	// because the server refused its login. Running is true, and the other fields hold what the
@@ -113,9 +113,9 @@ type Instance struct {
 	Upkeep []Upkeep `json:"upkeep,omitempty"`
 	// LastError is the last fatal line in the log of a server that is down or cannot replicate.
 	LastError string `json:"lastError,omitempty"`
-	// Blockers say why it must not be stopped now.
+	// Blockers say why the instance must not be stopped now.
 	Blockers []string `json:"blockers,omitempty"`
-	// CannotClone is why a running service would refuse OpClone once it has been stopped for that.
+	// CannotClone is why OpClone would fail, reported before the service is stopped for the clone.
 	CannotClone string `json:"cannotClone,omitempty"`
 	Drained     bool   `json:"drained,omitempty"`
 	// Work is a long-running task, such as loading the data. The planner waits for it while it
@@ -215,8 +215,8 @@ type UnitState struct {
 	Since   time.Time `json:"since,omitzero"`
 	// Result describes how the process exited, if it is not active.
 	Result string `json:"result,omitempty"`
-	// Unfit is why the service could start writable without the agent, which makes a lease on this
-	// node unsafe.
+	// Unfit is why the service could start writable without its agent. A lease could then not
+	// guarantee that this node is fenced.
 	Unfit string `json:"unfit,omitempty"`
 	// Missing is why the service manager cannot start the service, and how to fix that. A running
 	// process can still be observed and stopped.
@@ -270,7 +270,7 @@ type NodeStatus struct {
 	Installed string `json:"installed,omitempty"`
 	// Format is the newest format of replicated state that the agent understands.
 	Format uint32 `json:"format"`
-	// Keyring is State.Keyring of the member list on the node's disk.
+	// Keyring is the digest (see State.Keyring) of the members and keys saved on the node's disk.
 	Keyring string `json:"keyring,omitempty"`
 	// Applied is the last Raft log index that the node has applied. Term and Leader are the Raft
 	// term and leader that it knows of.

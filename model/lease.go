@@ -5,16 +5,17 @@ import "time"
 // Lease is the committed part of the primary's time-limited right to accept writes. Renewals are
 // exchanged between the primary's agent and the leader, and are not committed.
 type Lease struct {
-	// Serial distinguishes the lease from earlier ones, which ended when failover became manual and
-	// whose holder may be about to release them.
+	// Serial distinguishes this lease from earlier ones. An earlier lease ended when failover
+	// became manual, and its holder may still be about to release it.
 	Serial uint64 `json:"serial,omitempty"`
 	// Length is the duration of each new grant.
 	Length Duration `json:"length"`
 	// Longest is the longest duration of any grant that may still be valid. It exceeds Length for a
 	// while after Length was reduced.
 	Longest Duration `json:"longest"`
-	// Enforced reports that the primary was seen holding the lease with its guard armed. From then
-	// on writes require a lease, and a primary whose lease expires is replaced.
+	// Enforced reports that the primary was seen holding the lease with its guard (fencing
+	// watchdog) armed. From then on writes require a lease, and a primary whose lease expires is
+	// replaced.
 	Enforced bool `json:"enforced,omitempty"`
 }
 
@@ -57,7 +58,7 @@ type LeaseView struct {
 	// leader was elected.
 	Steady Duration `json:"steady"`
 	Length Duration `json:"length"`
-	// Closed is the FirstStep of the failover that was committed when Quiet was read, or zero. No
-	// lease is granted during a failover, so such a Quiet can only grow.
+	// Closed is the FirstStep of the failover that was in progress when Quiet was read, or zero. No
+	// lease is granted during a failover, so Quiet cannot have been reset since.
 	Closed uint64 `json:"closed,omitempty"`
 }

@@ -12,8 +12,8 @@ import (
 // reserve, stays on the old version and receives the new writes, so that the upgrade can be undone.
 // All of it requires FormatOperations. docs/decisions/0025-major-upgrades.md has the design.
 
-// The operations of a major upgrade. Those for which Op.RunsBesideService is true have no
-// Step.Service, so that however long they take, no failover or repair waits for them.
+// The operations of a major upgrade. Those for which Op.RunsBesideService is true leave
+// Step.Service empty, so that they never block a failover or repair of the service.
 const (
 	OpMajorRehearse Op = "major-rehearse" // try the upgrade on the schema; changes nothing
 	OpMajorPrepare  Op = "major-prepare"  // repeat the checks and do all that needs no downtime
@@ -52,7 +52,7 @@ const (
 	// MoveMajor enters Phase. Node is the reserve for MajorRehearsed and MajorPreparing, and Reason
 	// says why the upgrade or its undo is given up.
 	MoveMajor TransitionKind = "major"
-	// MoveWayBack records Reason as what the reserve lacks; empty means nothing.
+	// MoveWayBack records in Reason which changes the reserve lacks; empty means none.
 	MoveWayBack TransitionKind = "way-back"
 )
 
@@ -68,7 +68,7 @@ type MajorPolicy struct {
 	// Approve is the major version to which the cluster may be upgraded without `ferryman rollout
 	// continue`.
 	Approve int `json:"approve,omitempty"`
-	// NoReserve converts all replicas. Only a backup then leads back to the old version.
+	// NoReserve converts all replicas. Returning to the old version then requires a backup.
 	NoReserve bool `json:"noReserve,omitempty"`
 	// MaxDowntime is how long writes may be blocked before the old version is started again. Zero
 	// allows three times the rehearsal's estimate, and at least a minute.
@@ -134,7 +134,7 @@ type MajorUpgrade struct {
 	// Fenced is when Source was asked to stop, and Checkpoint is its final position after the stop.
 	Fenced     time.Time `json:"fenced,omitzero"`
 	Checkpoint Place     `json:"checkpoint,omitzero"`
-	// History is that of the converted data.
+	// History identifies the timeline of the converted data.
 	History string `json:"history,omitempty"`
 	// Committed is the point of no return: from then on, no converted node runs the old version.
 	Committed time.Time `json:"committed,omitzero"`
@@ -155,15 +155,15 @@ type MajorUpgrade struct {
 type MajorUndo struct {
 	By string    `json:"by"`
 	At time.Time `json:"at"`
-	// AcceptLoss lets the undo proceed despite Losses. If the reserve is Behind, AcceptBehind is
-	// required too. That is set only for a repeated request, after an earlier one has found the
-	// reserve behind.
+	// AcceptLoss lets the undo proceed despite Losses. If the reserve lacks the latest transactions
+	// (Behind), AcceptBehind is required too. It is set only when the operator repeats a request
+	// that has found the reserve behind.
 	AcceptLoss   bool `json:"acceptLoss,omitempty"`
 	AcceptBehind bool `json:"acceptBehind,omitempty"`
 	// Alone reports that the primary is known to accept no writes but cannot be asked for its last
 	// changes.
 	Alone bool `json:"alone,omitempty"`
-	// Done is the last of its operations that has succeeded, and Losses is what that one found.
+	// Done is the undo's last successful operation, and Losses are the losses that it found.
 	Done   Op       `json:"done,omitempty"`
 	Losses []string `json:"losses,omitempty"`
 	Behind bool     `json:"behind,omitempty"`
@@ -186,13 +186,13 @@ type MajorFindings struct {
 	Size  Bytes `json:"size,omitempty"`
 	// Notices say what will not be carried over, or will need attention afterwards.
 	Notices []string `json:"notices,omitempty"`
-	// Risks are notices that MajorPolicy.Approve does not cover.
+	// Risks are notices that need an operator's approval even if MajorPolicy.Approve is set.
 	Risks []string `json:"risks,omitempty"`
-	// NoReserve is why no reserve could follow the new version.
+	// NoReserve is why no replica can stay on the old version and replicate from the new one.
 	NoReserve string `json:"noReserve,omitempty"`
 	// Losses are the changes that a reserve will not receive or, in an undo, has not received.
 	Losses []string `json:"losses,omitempty"`
-	// Behind reports that they include the latest transactions, whatever those have changed.
+	// Behind reports that Losses include the latest transactions, whose changes are unknown.
 	Behind bool `json:"behind,omitempty"`
 }
 
@@ -204,7 +204,8 @@ type MajorArgs struct {
 	Version int    `json:"version"`
 	// Service is the name of the node's service.
 	Service string `json:"service"`
-	// Primary reports that the node is MajorUpgrade.Source, and Reserve that the upgrade keeps one.
+	// Primary reports that the node is MajorUpgrade.Source. Reserve reports that there is a
+	// reserve.
 	Primary bool `json:"primary,omitempty"`
 	Reserve bool `json:"reserve,omitempty"`
 }
@@ -213,7 +214,7 @@ type MajorArgs struct {
 type ReserveStatus struct {
 	// Checked is when the reserve last compared itself with the primary; zero if it has not.
 	Checked time.Time `json:"checked,omitzero"`
-	// Lag is how much of the primary's WAL it had yet to apply then.
+	// Lag is how much of the primary's WAL the reserve had yet to apply at Checked.
 	Lag Bytes `json:"lag,omitempty"`
 	// Losses are what an undo would lose.
 	Losses []string `json:"losses,omitempty"`
@@ -240,8 +241,8 @@ func (m *MajorUpgrade) IsReserve(id NodeID) bool {
 	return m.Open() && !m.Undecided() && id != "" && m.Reserve == id
 }
 
-// Holds reports whether only the upgrade's own operations may touch a node's database. That is
-// never so before the primary is fenced.
+// Holds reports whether a node's database is off limits to all operations but the upgrade's own. It
+// is always false before the primary is fenced.
 func (m *MajorUpgrade) Holds(id NodeID) bool {
 	if m == nil {
 		return false
@@ -250,8 +251,8 @@ func (m *MajorUpgrade) Holds(id NodeID) bool {
 	return listed && stage != StageUpgraded && !cmp.Or(m.Fenced, m.Committed).IsZero()
 }
 
-// Excludes reports whether st is another rule's step for a database that the upgrade holds. A fence
-// is always allowed.
+// Excludes reports whether the upgrade forbids st, because st comes from another planner rule and
+// acts on a database that the upgrade Holds. A fence is always allowed.
 func (m *MajorUpgrade) Excludes(st Step) bool {
 	return m.Holds(st.Node) && st.Rule != RuleMajor && st.Op != OpFence && (st.Service != "" || st.Op == OpUpkeepStop)
 }
@@ -285,7 +286,8 @@ func (s State) DescribeWayBack() string {
 	return fmt.Sprintf("only a backup leads back to %s, without new writes (%s)", m.From.Target.Version, why)
 }
 
-// describeCostOfReserve returns a clause if required durability needs all other replicas.
+// describeCostOfReserve returns a warning clause if, without the reserve, commits need every
+// remaining replica. Otherwise it returns "".
 func (s State) describeCostOfReserve() string {
 	var confirming int
 	for id, member := range s.Members {
@@ -320,13 +322,13 @@ func (p PartProgress) changesMajor() bool {
 	return !p.First && p.From.Major() > 0 && p.To.Major() > 0 && p.To.Major() != p.From.Major()
 }
 
-// AwaitsMajorUpgrade reports whether only a major upgrade leads to a part's goal. A standby cluster
-// can also go down, because its source may undo an upgrade.
+// AwaitsMajorUpgrade reports whether a part's goal requires a major upgrade that has not been
+// committed. In a standby cluster a lower major version counts too: its source may undo an upgrade.
 func (s State) AwaitsMajorUpgrade(pp PartProgress) bool {
 	return !s.Converted(pp) && (pp.RaisesMajor() || s.Standby != nil && pp.changesMajor())
 }
 
-// Converted reports whether a committed major upgrade has taken the data beyond a part's From.
+// Converted reports whether a committed major upgrade has converted the data to pp's new version.
 func (s State) Converted(pp PartProgress) bool {
 	m := s.Major
 	return m != nil && !m.Committed.IsZero() && !m.In(MajorUndone) && pp.changesMajor() &&
@@ -342,8 +344,8 @@ func (s State) MaxMajorDowntime() Duration {
 }
 
 // FencedByFailover reports whether a failover has proven that the primary accepts no writes. An
-// expired lease is proof only once a node has answered the failover's survey, because the primary
-// may have extended the lease without a quorum until then.
+// expired lease is proof only once some node has reported its position to the failover, because
+// until then the primary may have extended the lease without a quorum.
 func (s State) FencedByFailover() bool {
 	f := s.Failover
 	return f != nil && f.Proof != "" && (f.Dead || s.fencedSince(f.FirstStep) || len(s.Survey()) > 0)

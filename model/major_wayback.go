@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// WayBackStatus says what undoing a major upgrade would keep.
+// WayBackStatus says whether undoing a major upgrade would keep all writes.
 type WayBackStatus string
 
 // The reserve has all changes or will receive them, lacks some, or cannot tell at the moment.

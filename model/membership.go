@@ -16,7 +16,7 @@ type Admission struct {
 	// Until is when the admission expires. It is zero for a removed node, which may rejoin at any
 	// time.
 	Until time.Time `json:"until,omitzero"`
-	// Signs is Member.Signs of a removed node.
+	// Signs preserves Member.Signs for a removed node.
 	Signs string `json:"signs,omitempty"`
 }
 
@@ -28,7 +28,8 @@ type Outcast struct {
 	By     string    `json:"by"`
 	Reason string    `json:"reason,omitempty"`
 	At     time.Time `json:"at"`
-	// Foreign also bans the name, because an external CA could sign another key for it.
+	// Foreign marks a node certified by an external CA, which could sign a new key for it. Its name
+	// is therefore banned too.
 	Foreign bool `json:"foreign,omitempty"`
 }
 
@@ -117,8 +118,8 @@ func (m Member) AllKeys() []string {
 	return keys
 }
 
-// Keyring returns a digest of the members and their keys. Each node reports the digest of the copy
-// on its disk, which is all that it trusts after a restart until a leader is elected.
+// Keyring returns a digest of the members and their keys. Each node reports the digest of its copy
+// on disk, because after a restart it trusts only that copy until a leader is elected.
 func (s State) Keyring() string {
 	h := sha256.New()
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {

@@ -20,6 +20,6 @@ type Resumption struct {
 	History string `json:"history,omitempty"`
 }
 
-// IsSuperseded reports whether a node's data are not the cluster's: an operator has declared
-// another node's authoritative, or a restore or major upgrade has yet to replace them.
+// IsSuperseded reports whether a node's data are obsolete: an operator has declared another node's
+// data authoritative, or a restore or major upgrade has yet to replace them.
 func (s State) IsSuperseded(id NodeID) bool { return slices.Contains(s.Superseded, id) }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// stalledAfter is long enough that the age of the nodes' status cannot explain a stall.
+// stalledAfter is long enough that outdated node statuses are not mistaken for a stall.
 const stalledAfter = 5 * time.Second
 
 // Stalled reports whether the node's replica receives nothing although the primary is ahead. Both
@@ -32,7 +32,7 @@ func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, dou
 	eligible := func(address string) bool {
 		return len(in.SyncOf) == 0 || slices.Contains(in.SyncOf, address)
 	}
-	// Custom engines need not list their replicas, so the replicas' own reports stand in.
+	// Custom engines need not list their replicas. In that case, use the replicas' own reports.
 	unlisted := len(connected) == 0 && in.Detail == nil
 	for id, m := range r.State.Members {
 		i := slices.IndexFunc(m.Services, func(s Service) bool { return s.Slot == primary.Slot })
@@ -60,7 +60,7 @@ func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, dou
 	return certain, doubtful
 }
 
-// withholdsCommits reports whether commits on primary wait for a replay that replica has stopped.
+// withholdsCommits reports whether commits on primary wait for replica, whose replay is stopped.
 func withholdsCommits(primary, replica Instance) bool {
 	p, r := primary.Detail, replica.Detail
 	return p != nil && r != nil && p.AwaitsReplay && (r.Paused || r.ReplayBlocked)

@@ -54,8 +54,8 @@ func (r RoleSpec) GroupSize() int {
 	return r.Replicas
 }
 
-// RoleParameter returns the key under which a role's parameter appears in Target.Parameters. Every
-// service receives those of all roles, because one may write the configuration of the others.
+// RoleParameter returns the key of a role's parameter in Target.Parameters. Every service receives
+// the parameters of all roles, because one service may write the configuration of the others.
 func RoleParameter(role, name string) string { return role + "/" + name }
 
 // ParametersOf returns the parameters of one role among those of a Target or of Args.
@@ -145,7 +145,7 @@ func (d Document) EngineKey(key string) string {
 	return key
 }
 
-// Irreversible returns the roles that cannot return from version to to version from.
+// Irreversible returns the roles that an update between the targets changes and cannot downgrade.
 func Irreversible(roles []RoleTraits, from, to Target) (names []string) {
 	for _, role := range roles {
 		version := to.For(role.Name).Version
@@ -156,7 +156,7 @@ func Irreversible(roles []RoleTraits, from, to Target) (names []string) {
 	return names
 }
 
-// irreversible returns the placed roles that a part updates and that cannot be rolled back.
+// irreversible returns the roles in the Topology that pp updates and that cannot be downgraded.
 func (s State) irreversible(pp PartProgress) []string {
 	if s.Topology == nil || pp.First || !pp.To.Target.Equal(s.Rollout.Part(PartDatabase).To.Target) {
 		return nil

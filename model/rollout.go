@@ -50,16 +50,16 @@ func (r *Rollout) Supersedable() bool {
 	return true
 }
 
-// Overtaken reports whether the first database rollout has begun to start services and the desired
-// version has changed since.
+// Overtaken reports whether the desired version has changed during the cluster's first database
+// rollout, after that rollout began to start services.
 func (s State) Overtaken() bool {
 	pp := s.Rollout.Part(PartDatabase)
 	return pp.First && pp.Status == PartOpen && pp.To.Target.Version != s.Desired(PartDatabase).Target.Version &&
 		slices.ContainsFunc(s.Ledger, func(st Step) bool { return st.Op == OpStart })
 }
 
-// Of reports whether a step belongs to a part, including steps from before `rollout continue`,
-// which resets the attempts but not the preflight results.
+// Of reports whether st belongs to the part pp. Steps from before `rollout continue` count too,
+// because that command resets the attempts but keeps the preflight results.
 func (s State) Of(pp PartProgress, st Step) bool {
 	return st.ID >= pp.FirstStep || s.Rollout != nil && !st.Since.Before(s.Rollout.Opened)
 }

@@ -22,11 +22,11 @@ type StandbyPolicy struct {
 // StandbyPromotion is the condition for promoting a standby cluster. Either At or AcceptDataLoss
 // is set.
 type StandbyPromotion struct {
-	// At is the Place.Token at which the source's primary was demoted.
+	// At is the final position of the source's demoted primary, in the form of Place.Token.
 	At string `json:"at,omitempty"`
 	// AcceptDataLoss gives up the source's writes that have not arrived.
 	AcceptDataLoss bool `json:"acceptDataLoss,omitempty"`
-	// Attempt requests a cancelled promotion with AcceptDataLoss again when it is increased.
+	// Attempt is increased to retry a promotion with AcceptDataLoss that was cancelled.
 	Attempt uint64 `json:"attempt,omitempty"`
 }
 
@@ -49,7 +49,7 @@ type StandbyState struct {
 	Since time.Time `json:"since"`
 	// Epoch is the epoch of the nodes that follow the source. It has no primary.
 	Epoch uint64 `json:"epoch"`
-	// Final is where this cluster's own primary ended, if the cluster was demoted.
+	// Final is the final position of this cluster's own primary, if the cluster was demoted.
 	Final *Place `json:"final,omitempty"`
 	// FirstStep is the lowest step ID that was planned for the current desired state.
 	FirstStep uint64 `json:"firstStep"`
@@ -76,7 +76,7 @@ func (s State) StandbyPolicy() *StandbyPolicy {
 	switch {
 	case s.Accepted == nil:
 		return nil
-	case s.ReplacedBy != "": // a promote that is left in the block must not undo the fence
+	case s.ReplacedBy != "": // a promote key left in the standby block must not undo the fence
 		return &StandbyPolicy{Demote: true}
 	}
 	return s.Accepted.Document.Standby

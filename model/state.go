@@ -51,8 +51,9 @@ type State struct {
 	// Failovers are the times of recent automatic failovers, oldest first. `ferryman failover`
 	// clears them.
 	Failovers []time.Time `json:"failovers,omitempty"`
-	// Asynchronous are the members that do not count toward Primary.SyncReplicas: every
-	// acknowledged write is on that many of the others. It requires FormatControls.
+	// Asynchronous are the members that do not count toward Primary.SyncReplicas. Every
+	// acknowledged write is on at least Primary.SyncReplicas other replicas. It requires
+	// FormatControls.
 	Asynchronous []NodeID `json:"asynchronous,omitempty"`
 	// Written is a recent position of a primary with synchronous replicas. Unlike View.Written it
 	// survives a change of the leader. It requires FormatOperations.
@@ -191,8 +192,9 @@ func (s State) SwitchoverProof() (fenced, verified *Outcome) {
 	return fenced, verified
 }
 
-// covers reports whether an instance at the position in args needs nothing from the fenced primary:
-// the positions are equal, or the primary restarted on an older history or without a position.
+// covers reports whether an instance at the position in args has all writes of the fenced primary.
+// It does if the positions are equal, or the primary restarted on an older history or without a
+// position.
 func (s State) covers(args Args, fenced Result) bool {
 	same := args.Position == fenced.Position && args.History == fenced.History
 	old := s.Order(fenced.History)
@@ -282,7 +284,7 @@ type Goal struct {
 	Generation uint64  `json:"generation"`
 	Target     Target  `json:"target"`
 	Release    Release `json:"release,omitzero"`
-	// Releases are those of the roles that do not install Release; see For.
+	// Releases maps each role that does not install Release to its own release; see For.
 	Releases map[string]Release `json:"releases,omitempty"`
 }
 
@@ -351,14 +353,14 @@ type Primary struct {
 	// Epoch counts primaries; zero means that there has been none.
 	Epoch uint64    `json:"epoch"`
 	Since time.Time `json:"since"`
-	// History is the history that its promotion started, or empty until the promotion has reported
-	// it. Before is the previous history.
+	// History is the timeline or replication ID that the primary's promotion started, or empty
+	// until the promotion has reported it. Before is the previous one.
 	History string `json:"history,omitempty"`
 	Before  string `json:"before,omitempty"`
 	// Lease is nil in manual mode: the primary then accepts writes without one.
 	Lease *Lease `json:"lease,omitempty"`
-	// Granted is how long a grant of a removed lease of this epoch may still be valid. The next
-	// lease starts with it as its Longest.
+	// Granted is how long a grant may still be valid after this epoch's lease was removed. It
+	// becomes the initial Lease.Longest of the next lease.
 	Granted Duration `json:"granted,omitempty"`
 	// SyncReplicas is how many replicas are guaranteed to have every acknowledged write. The leader
 	// commits an increase after it has taken effect, and a decrease before.

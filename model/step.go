@@ -101,9 +101,9 @@ type Args struct {
 	Kill bool `json:"kill,omitempty"`
 	// Alone tells a preflight that the primary has failed, so that not streaming is no blocker.
 	Alone bool `json:"alone,omitempty"`
-	// Force makes a clone preserve and replace the local data even if they look usable. It tells a
-	// candidate's preflight that the primary rejects writes, so that a switchover which serves most
-	// clients is better than none. It requires FormatControls.
+	// Force makes a clone preserve and replace the local data even if they look usable. In a
+	// switchover candidate's preflight it means that the primary rejects writes, so a switchover
+	// that helps most clients is better than none. It requires FormatControls.
 	Force bool `json:"force,omitempty"`
 	// Standby makes a clone, follow or preflight concern the source of a standby cluster; see
 	// dbhooks.StandbySource. It requires FormatControls.
@@ -158,7 +158,7 @@ type Result struct {
 	// NoReturn reports that the old version cannot replicate from the new one or open its data, so
 	// the rollout cannot be rolled back after the switchover.
 	NoReturn bool `json:"noReturn,omitempty"`
-	// Unreplicated is a primary's Instance.Unreplicated as a dry run's preflight has just found it.
+	// Unreplicated is the primary's current Instance.Unreplicated, from a dry run's preflight.
 	Unreplicated []string `json:"unreplicated,omitempty"`
 	// LiveSource is a server of the source cluster that answered a preflight with Args.Standby.
 	LiveSource string `json:"liveSource,omitempty"`
@@ -237,7 +237,7 @@ type Outcome struct {
 	Result Result    `json:"result,omitzero"`
 	Began  time.Time `json:"began,omitzero"`
 	Ended  time.Time `json:"ended,omitzero"`
-	// Told is the position that a step with After was given to verify.
+	// Told is the position that the step received from the step named in its After field.
 	Told *Place `json:"told,omitempty"`
 	// PriorExit accompanies a successful start from FormatControls on.
 	PriorExit ProcessExit `json:"priorExit,omitempty"`
@@ -256,7 +256,7 @@ const (
 
 // FollowsCrash reports whether a successful start replaced a process that had exited abnormally.
 func (o *Outcome) FollowsCrash() bool {
-	if o.PriorExit == "" { // older agents gave a successful start a reason only in that case
+	if o.PriorExit == "" { // older agents gave a successful start a reason only after a crash
 		return o.Reason != ""
 	}
 	return o.PriorExit == ExitAbnormal

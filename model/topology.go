@@ -160,8 +160,8 @@ type Membership struct {
 	// Generation identifies the topology with which the engine compared the process, or zero if it
 	// could not compare them.
 	Generation uint64 `json:"generation,omitempty"`
-	// Needs is the action required for the process to run that topology and the parameters of its
-	// last configure operation, and Why names the difference. Both are empty if it does.
+	// Needs is the action that would make the process run that topology and its last configured
+	// parameters, and Why names the difference. Both are empty if the process is up to date.
 	Needs ConfigAction `json:"needs,omitempty"`
 	Why   string       `json:"why,omitempty"`
 	// Connected are the IDs of all nodes that the database has contact with, if the service knows

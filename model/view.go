@@ -47,7 +47,7 @@ type NodeView struct {
 	HealthySince time.Time `json:"healthySince,omitzero"`
 	// DownSince is when this leader first saw them unhealthy; zero while they are healthy.
 	DownSince time.Time `json:"downSince,omitzero"`
-	// StoppedAt is when this leader last saw a service end that had loaded its data, or zero.
+	// StoppedAt is when this leader last saw a service stop after it had loaded its data, or zero.
 	StoppedAt time.Time `json:"stoppedAt,omitzero"`
 	// Moved is when this leader last saw progress in an Instance.Work, or zero.
 	Moved time.Time `json:"moved,omitzero"`
@@ -61,8 +61,8 @@ type NodeView struct {
 // agentRestartTime is ample for an agent to restart during its update.
 const agentRestartTime = 30 * time.Second
 
-// UnplannedAbsence reports whether a member is unreachable although nothing planned explains that,
-// and since when. The update of a database does not: its agent keeps responding.
+// UnplannedAbsence reports whether a member is unreachable for no planned reason, and since when. A
+// database update is no such reason, because the agent keeps responding during it.
 func (v View) UnplannedAbsence(s *State, id NodeID, now time.Time) (since time.Time, absent bool) {
 	m, node := s.Members[id], v.Nodes[id]
 	if node.Reachable || !node.Known && node.Error == "" || m.Want == WantLeaving {
@@ -134,7 +134,7 @@ type Limits struct {
 	MaxVoters        int      `json:"maxVoters"`
 	DeadAfter        Duration `json:"deadAfter"`
 	ProvisionTimeout Duration `json:"provisionTimeout"`
-	// ReassignAfter is how long an unreachable host keeps its places in the Topology.
+	// ReassignAfter is how long a host may be unreachable before its services are placed elsewhere.
 	ReassignAfter Duration `json:"reassignAfter,omitempty"`
 }
 

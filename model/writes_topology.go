@@ -39,8 +39,8 @@ func (r Report) isOut(p Placement) bool {
 	return known && !connected
 }
 
-// writesOnTopology assesses a database in which every group must be up, and any service for clients
-// accepts writes.
+// writesOnTopology assesses write availability for a database with roles. Writes need every node
+// group to be up, and at least one service that clients connect to.
 func (r Report) writesOnTopology() Writes {
 	t := r.State.Topology
 	for _, group := range t.Groups() {

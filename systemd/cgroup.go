@@ -121,7 +121,7 @@ func emptyCgroup(dir string) (bool, error) {
 	return err == nil && !left, err
 }
 
-// populated asks the kernel whether a group in which no process was found has any.
+// populated reports whether the kernel counts processes in a group whose process list was empty.
 func populated(dir string) (bool, error) {
 	events, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
 	if err == nil {

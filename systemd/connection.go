@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// dialLimit bounds a connection attempt. systemd owns the bus socket, which accepts connections
-	// even when the bus is down.
+	// dialLimit bounds a connection attempt, which could otherwise hang: systemd owns the bus
+	// socket, and accepts connections on it even when the bus is down.
 	dialLimit = 5 * time.Second
 	// patience is how long the bus or systemd may be unavailable. Restarting either takes a second,
 	// or longer on a busy host.

@@ -92,7 +92,7 @@ func (b *Bus) read() {
 	}
 }
 
-// service completes a bare name as systemctl does.
+// service appends ".service" to a unit name that has no suffix, as systemctl does.
 func service(name string) string {
 	switch filepath.Ext(name) {
 	case ".service", ".target", ".socket", ".slice", ".scope", ".timer", ".mount", ".path":
@@ -267,7 +267,6 @@ func (b *Bus) Target(ctx context.Context, name string) (Target, error) {
 	return Target{Cgroup: dir}, err
 }
 
-// readStatus reads the unit's status and its control group.
 func (b *Bus) readStatus(ctx context.Context, name string) (UnitStatus, string, error) {
 	unit, svc, err := b.properties(ctx, name)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"syscall"
 )
 
-// check fills in defaults and rejects a unit that cannot run. Otherwise the intermediate shell
-// could report the cause only in the unit's log.
+// check fills in defaults and rejects a unit that cannot run. Without this check the wrapper shell
+// would fail later, and the cause would appear only in the unit's log.
 func (u *Unit) check() error {
 	if err := checkName(u.Name); err != nil {
 		return err

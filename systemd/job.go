@@ -13,7 +13,8 @@ const unsaid = "unknown"
 // is lost when the connection breaks or systemd re-executes.
 const glance = time.Second
 
-// verb is a kind of job. Its done function reports whether the job has begun or is unnecessary.
+// verb is a kind of systemd job, such as start. After a lost connection, done reports whether the
+// job has begun or is unnecessary.
 type verb struct {
 	name string
 	ask  func(m manager, ctx context.Context, unit, mode string, ch chan<- string) (int, error)
@@ -54,7 +55,6 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 	}
 }
 
-// ask submits the job and waits for it to finish.
 func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	var conn manager
 	err := retryWhileUnavailable(ctx, func() (err error) {

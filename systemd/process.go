@@ -88,7 +88,6 @@ const (
 	pollMost  = 200 * time.Millisecond
 )
 
-// wait waits for the process to exit.
 func (p process) wait(ctx context.Context) error {
 	fd, err := p.open()
 	if err != nil {
@@ -143,8 +142,8 @@ func (p process) poll(ctx context.Context) error {
 }
 
 // members returns the live processes of an invocation: those in its session or process group, and
-// daemonized ones that have its mark in their environment. The mark alone is not enough, because
-// some databases overwrite their environment with a process title.
+// daemonized ones that have mark in their environment. The mark alone would miss some, because
+// databases may overwrite their environment with a process title.
 func members(leader process, mark string) ([]process, error) {
 	// If the leader's PID has been reused, a session with that number is not ours. The kernel does
 	// not reuse the number while any of our processes remains in the session.

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// A traced child cannot be reaped as soon as its exit is signaled. One that is still running
-// behaves in the same way.
-func TestReapWaitsUntilTheChildIsReleased(t *testing.T) {
+// A child under a debugger cannot be reaped at once after its exit, so reap must retry. The test
+// simulates that with a child that is still running.
+func TestReapWaitsForTheExitStatus(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("sh", "-c", "sleep 0.05; exit 3")
 	if err := child.Start(); err != nil {

@@ -56,7 +56,6 @@ func (r record) status() UnitStatus {
 
 func recordPath(dir, name string) string { return filepath.Join(dir, name+recordSuffix) }
 
-// write stores the record durably.
 func (r record) write(dir string) error {
 	raw, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {

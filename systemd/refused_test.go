@@ -36,8 +36,8 @@ func TestWithoutPidfd(t *testing.T) {
 	}
 }
 
-// refuse re-executes the test binary with args under a seccomp filter. how names the error. Its
-// plus signs give the number of refused system calls: only the signal call, or both pidfd calls.
+// refuse re-executes the test binary with args under a seccomp filter. how is the errno's name,
+// followed by "+" to block pidfd_send_signal, or "++" to block pidfd_open too.
 func refuse(t *testing.T, how string, args ...string) {
 	runtime.LockOSThread() // the filter is per thread, and survives exec
 	errno, calls := uint32(syscall.EPERM), []uint32{unix.SYS_PIDFD_SEND_SIGNAL, unix.SYS_PIDFD_OPEN}

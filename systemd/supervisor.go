@@ -153,8 +153,8 @@ func (s *Supervisor) Start(ctx context.Context, u Unit) error {
 	}
 }
 
-// start forks unless the unit has processes. It returns the invocation that must exit first, if
-// any.
+// start starts the unit unless it is running. If the previous invocation is still exiting, start
+// returns that invocation for the caller to wait for.
 func (s *Supervisor) start(u Unit) (*run, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -165,7 +165,7 @@ func (s *Supervisor) start(u Unit) (*run, error) {
 		if r.stopping {
 			return r, nil
 		}
-		// The watch may not have noticed an exit yet.
+		// The goroutine that watches the unit may not have noticed an exit yet.
 		if alive, err := r.rec.alive(); err != nil || !alive {
 			return r, err
 		}
@@ -279,7 +279,7 @@ func (s *Supervisor) retryUntilClosed(r *run, try func(context.Context) error) e
 	}
 }
 
-// reapTimeout keeps a suspended debugger from hiding an exit.
+// reapTimeout limits the wait for an exit status, which a suspended debugger could hold up forever.
 const reapTimeout = 2 * time.Second
 
 // reap returns the exit status. It is unknown for a program that an earlier agent process started.
@@ -418,7 +418,7 @@ func (s *Supervisor) Kill(ctx context.Context, name string) error {
 }
 
 func (s *Supervisor) kill(ctx context.Context, r *run) error {
-	// The watch alone is not enough, because it waits for the main process first.
+	// Kill the processes here, because the watching goroutine waits for the main process first.
 	if err := r.rec.killAll(ctx); err != nil {
 		return fmt.Errorf("kill: %w", err)
 	}

@@ -582,7 +582,7 @@ func TestOrphansAreKilledBeforeStart(t *testing.T) {
 	}
 }
 
-func TestCorruptRecord(t *testing.T) {
+func TestNewSupervisorRejectsCorruptRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "db.json")

@@ -48,8 +48,8 @@ func (t Target) Kill(ctx context.Context) error {
 }
 
 // KillOlder sends SIGKILL once to the processes of the unit that started before at, a
-// CLOCK_BOOTTIME value, and does not wait for them. It is for callers that cannot prevent a start
-// meanwhile: however slowly it runs, it spares a later invocation.
+// CLOCK_BOOTTIME value, and does not wait for them. It is for callers that cannot prevent a
+// concurrent start of the unit: however late the call runs, it never kills the new invocation.
 func (t Target) KillOlder(at time.Duration) error {
 	if err := t.Check(); err != nil {
 		return err

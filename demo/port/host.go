@@ -10,9 +10,9 @@ import (
 
 var wide atomic.Uint32
 
-// OnHost returns an address on the nth of several loopback hosts that belong to this process. Its
-// port is unused on all addresses, which a server such as ndb_mgmd checks whatever it binds. The
-// ports lie between those of Free and those that the kernel assigns.
+// OnHost returns an address on the nth of several loopback IPs that are unique to this process. The
+// port is free on all IPs, because servers such as ndb_mgmd check that even if they bind only one.
+// It lies above the ports that Free uses and below the kernel's ephemeral range.
 func OnHost(n int) string {
 	const first, count = 30000, 2768
 	pid, port := os.Getpid(), 0

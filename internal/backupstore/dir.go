@@ -31,8 +31,8 @@ func (d Dir) path(name string) string {
 	return filepath.Join(d.Root, d.Folder, filepath.FromSlash(name))
 }
 
-// checkRoot fails if the directory is missing. Creating it would hide a file system that is not
-// mounted, and the error does not match fs.ErrNotExist, which would mean an empty repository.
+// checkRoot fails if Root is missing. Root is never created, because that would hide an unmounted
+// file system. The error does not match fs.ErrNotExist, which callers take for an empty repository.
 func (d Dir) checkRoot() error {
 	_, err := os.Stat(d.Root)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -175,7 +175,6 @@ func (d Dir) Remove(_ context.Context, name string) error {
 	return nil
 }
 
-// contextReader fails once its context is done.
 type contextReader struct {
 	ctx context.Context
 	r   io.Reader

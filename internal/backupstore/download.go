@@ -63,7 +63,7 @@ func (r *Repository) download(ctx context.Context, id string, f File, dir string
 	in := &source{r: io.TeeReader(contextReader{ctx, body}, stored)}
 	out := &sink{w: file, progress: progress}
 	n, err := r.unpack(out, in, f.Size+1)
-	// Only a failure that neither the network nor the disk explains is the object's fault.
+	// Check for network and disk errors first, so that they are not reported as a damaged backup.
 	switch {
 	case in.err != nil:
 		return in.err
@@ -96,7 +96,7 @@ func (r *Repository) unpack(w io.Writer, stored io.Reader, limit int64) (n int64
 	return io.CopyBuffer(w, io.LimitReader(decompressor, limit), make([]byte, 128<<10))
 }
 
-// source records how its reader ended.
+// source wraps a reader, and records whether it reached EOF or failed.
 type source struct {
 	r     io.Reader
 	ended bool

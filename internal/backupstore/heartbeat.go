@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// heartbeatName is an object of its own, so that renewing it cannot overwrite a change of owner.
+// heartbeatName is separate from the owner record, so a heartbeat cannot undo a change of owner.
 const heartbeatName = "heartbeat.json"
 
 // Tenure says which cluster owns a repository, and when it was last known to run.
 type Tenure struct {
 	// Cluster is empty if the repository has no owner.
 	Cluster string `json:"cluster"`
-	// Heartbeat is zero if the owner has written none, as agents of older releases do not.
+	// Heartbeat is zero if the owner has never written one. Older agents do not write heartbeats.
 	Heartbeat time.Time `json:"time"`
 	// Damaged are the IDs of the backups that the owner has found damaged.
 	Damaged []string `json:"damaged,omitempty"`

@@ -18,7 +18,8 @@ import (
 const (
 	indexName = "index.json"
 	maxIndex  = 256 << 20
-	// manifestsAtOnce is how many manifests are read in parallel, and how many the index may lack.
+	// manifestsAtOnce is how many manifests are read in parallel. The index is rewritten once it
+	// lacks that many.
 	manifestsAtOnce = 16
 )
 
@@ -28,7 +29,7 @@ type indexedManifest struct {
 	Manifest Manifest `json:"manifest"`
 }
 
-// listedManifest is the result of reading a manifest. fetched reports that the index lacked it.
+// listedManifest is the result of reading a manifest. fetched means that it was not in the index.
 type listedManifest struct {
 	indexedManifest
 	err     error
@@ -89,7 +90,7 @@ func (r *Repository) readIndex(ctx context.Context) (index map[string]indexedMan
 	return index
 }
 
-// UpdateIndex rewrites the index if it lacks more manifests than a listing reads at once.
+// UpdateIndex rewrites the index once at least manifestsAtOnce manifests are missing from it.
 func (r *Repository) UpdateIndex(ctx context.Context) error {
 	folders, err := r.folders(ctx)
 	if err != nil || len(folders) <= manifestsAtOnce {

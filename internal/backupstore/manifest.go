@@ -133,7 +133,7 @@ type Entry struct {
 	// Damage is set if the manifest is invalid, or an object is missing or has the wrong size. Only
 	// Download finds altered content.
 	Damage error
-	// Disowned reports that another cluster took the backup before the repository was reclaimed.
+	// Disowned marks a backup made by another cluster before the owner reclaimed the repository.
 	Disowned bool
 }
 
@@ -151,7 +151,7 @@ func (r *Repository) List(ctx context.Context) ([]Entry, error) {
 			return nil, err
 		case err == nil:
 			entries = append(entries, Entry{m, r.checkObjects(m, folders[m.ID]), disowned})
-		case errors.Is(err, ErrDamaged): // otherwise it has just expired
+		case errors.Is(err, ErrDamaged): // a manifest that is not found has just expired
 			entries = append(entries, Entry{m, err, disowned})
 		}
 	}
@@ -159,7 +159,7 @@ func (r *Repository) List(ctx context.Context) ([]Entry, error) {
 	return entries, nil
 }
 
-// isUnanswered reports whether an error of Manifest says nothing about the backup.
+// isUnanswered reports whether reading a manifest failed without showing it missing or damaged.
 func isUnanswered(err error) bool {
 	return err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNotFound)
 }

@@ -16,7 +16,7 @@ const ownerName = "owner.json"
 // the only cluster that may write to a repository, and is zero if there is no record.
 type Owner struct {
 	Cluster string `json:"cluster"`
-	// Replaced is the previous owner, if Cluster was its standby and was promoted.
+	// Replaced is the previous owner, if Cluster took over as that owner's promoted standby.
 	Replaced string `json:"replaced,omitempty"`
 }
 
@@ -58,13 +58,13 @@ type Claim struct {
 	TakeOver bool
 	// Reclaim names an owner from which the cluster takes the repository back.
 	Reclaim string
-	// CanDemote reports that another owner may have replaced this cluster, which should then become
-	// its standby.
+	// CanDemote reports that this cluster could become a standby. If another cluster owns the
+	// repository, Check then advises a demotion.
 	CanDemote bool
 }
 
-// Reclaims reports whether the claim takes the repository back from o. What other clusters have
-// added in the meantime must then no longer be restored.
+// Reclaims reports whether the claim takes the repository back from o. The backups that other
+// clusters have added in the meantime must then no longer be restored.
 func (c Claim) Reclaims(o Owner) bool {
 	return !c.TakeOver && c.Reclaim != "" && o.Cluster != c.Cluster && (o.Cluster == c.Reclaim || o.Cluster == "")
 }

@@ -42,7 +42,7 @@ func ReadJSON[T any](ctx context.Context, store Store, name string, limit int64)
 	return record, nil
 }
 
-// encode returns a record as indented JSON. The types of records always encode.
+// encode returns a record as indented JSON. Encoding cannot fail for the record types.
 func encode(record any) []byte {
 	text, _ := json.MarshalIndent(record, "", "  ")
 	return append(text, '\n')

@@ -109,8 +109,9 @@ func (r *Repository) open(ctx context.Context, o Options) error {
 	return WriteOwner(ctx, r.store, "", r.self, false)
 }
 
-// disownLaterBackups marks the backups that other clusters have taken since this one's first.
-// Earlier ones are those of the cluster from which this one was restored.
+// disownLaterBackups marks as disowned the backups that other clusters made after this cluster's
+// first backup. Earlier backups stay valid: they are from the cluster that this one was restored
+// from.
 func (r *Repository) disownLaterBackups(ctx context.Context) error {
 	entries, err := r.List(ctx)
 	first := slices.IndexFunc(entries, func(e Entry) bool { return e.Cluster == r.self.Cluster })
@@ -123,7 +124,7 @@ func (r *Repository) disownLaterBackups(ctx context.Context) error {
 	return err
 }
 
-// create handles a store without an owner record, and returns the owner to go by.
+// create handles a store that has no owner record. It returns the record for Open to check.
 func (r *Repository) create(ctx context.Context, o Options) (none ownerRecord, err error) {
 	objects, err := r.store.List(ctx, backupsFolder)
 	switch {
@@ -134,7 +135,7 @@ func (r *Repository) create(ctx context.Context, o Options) (none ownerRecord, e
 	case len(objects) == 0 && o.Existed:
 		return none, ErrEmptied
 	case len(objects) > 0 && o.Access == Write && o.Reclaim == "":
-		// Expiry would delete backups that may be another cluster's.
+		// Refuse, because expiry would later delete backups that may belong to another cluster.
 		return none, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
 			"another path", ErrNotOwner,
 			ownerName)
@@ -182,7 +183,6 @@ func (r *Repository) CheckOwned(ctx context.Context) error {
 	return cmp.Or(err, Claim{Cluster: r.self.Cluster}.Check(current.Owner))
 }
 
-// newKey returns a new age identity file, encrypted with the passphrase.
 func newKey(passphrase string) ([]byte, error) {
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {

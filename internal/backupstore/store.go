@@ -32,8 +32,8 @@ type Store interface {
 	List(ctx context.Context, folder string) ([]Object, error)
 	// Remove deletes an object. It succeeds if the object does not exist.
 	Remove(ctx context.Context, name string) error
-	// AbortUploads frees the space of the unfinished Put calls below the folder that abandoned
-	// selects by their object's folder. A call that is still running then fails.
+	// AbortUploads frees the space used by unfinished Put calls below folder, if abandoned returns
+	// true for the object's folder. A Put that is still running then fails.
 	AbortUploads(ctx context.Context, folder string, abandoned func(folder string) bool) error
 	// String returns the store's location, for messages.
 	String() string

@@ -17,7 +17,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// window is the zstd window size, which bounds the memory of both directions.
+// window is the zstd window size, which bounds the memory for compression and decompression.
 const window = 1 << 20
 
 // Upload is an unfinished backup. It is not safe for concurrent use.

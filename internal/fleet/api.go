@@ -103,7 +103,7 @@ type Summary struct {
 	HealthyNodes int `json:"healthyNodes"`
 	// LagBytes is the largest replication lag; nil if no replica's lag is known.
 	LagBytes *int64 `json:"lagBytes,omitempty"`
-	// Generation is that of the accepted desired state.
+	// Generation is the generation of the accepted desired state.
 	Generation uint64  `json:"generation,omitempty"`
 	Desired    Desired `json:"desired,omitzero"`
 	// Rollout is the current or latest rollout.
@@ -132,7 +132,7 @@ type Problem struct {
 type Desired struct {
 	// File is the file's base name.
 	File string `json:"file,omitempty"`
-	// Generation is that of the version being served; zero if it has none.
+	// Generation is the generation of the content being served; zero if it has none.
 	Generation uint64 `json:"generation,omitempty"`
 	// Digest identifies its content, as model.Accepted.Digest does.
 	Digest string `json:"digest,omitempty"`
@@ -179,7 +179,7 @@ type Rollout struct {
 	// From and To are the part's previous and desired versions.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Updated of Total nodes have finished an update in this part.
+	// Updated is how many of the Total nodes have finished their update in this part.
 	Updated int       `json:"updated"`
 	Total   int       `json:"total"`
 	Started time.Time `json:"started"`
@@ -206,7 +206,7 @@ type Cluster struct {
 	// Report is the model.Report as the leader sent it, but without secrets; absent if there is
 	// no readable one.
 	Report json.RawMessage `json:"report,omitempty"`
-	// Outages are the recorded ones, for callers of Source. They must not be modified.
+	// Outages are the cluster's recorded outages, for callers of Source. Do not modify them.
 	Outages []Outage `json:"-"`
 }
 

@@ -143,7 +143,7 @@ func TestNewLeaderIsNotAnOutage(t *testing.T) {
 	}
 }
 
-func TestSummaryIsSmallWhateverTheReport(t *testing.T) {
+func TestSummarySizeIsBounded(t *testing.T) {
 	t.Parallel()
 	r, long := steady(), strings.Repeat("ü", 5000)
 	for i := range 30 {

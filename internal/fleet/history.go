@@ -61,8 +61,8 @@ func RecordReport(outages []Outage, r model.Report) []Outage {
 	return outages[max(0, len(outages)-MaxOutages):]
 }
 
-// beginOutage appends an open outage. One that is known to have begun earlier replaces the time in
-// which availability was unknown.
+// beginOutage appends an outage that has not ended. If writes are known to have been unavailable
+// since an earlier time, it replaces the periods of unknown availability since that time.
 func beginOutage(outages []Outage, w model.Writes, now time.Time) []Outage {
 	from := w.Since
 	if from.IsZero() {
@@ -127,7 +127,7 @@ func duringSwitchover(events []model.Event, from, to time.Time) bool {
 	return active
 }
 
-// insertSwitchover adds a switchover that no report showed.
+// insertSwitchover adds the outage of a switchover that was too short to appear in any report.
 func insertSwitchover(outages []Outage, measured Outage) []Outage {
 	at := len(outages)
 	for i, o := range slices.Backward(outages) {

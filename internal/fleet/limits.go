@@ -6,9 +6,9 @@ import (
 	"ferryman/model"
 )
 
-// The limits on the lists of a report, besides MaxEvents. Summaries and pages look the entries of
-// one list up in another, so these limits keep their cost linear in the size of the report. An
-// agent keeps 256 events and 1,024 finished steps, and manages up to 1,000 nodes.
+// Limits on the lengths of a report's lists, besides MaxEvents. Summaries and pages search one list
+// for each entry of another, which would take quadratic time without these limits. An agent keeps
+// 256 events and 1,024 finished steps, and manages up to 1,000 nodes.
 const (
 	maxSteps    = 5000
 	maxNodes    = 2000

@@ -33,7 +33,6 @@ var operatorWaits = map[string]string{
 	"two-voters": "", "unprotected-writes": "", "unsaved": "",
 }
 
-// findings collects a report's problems.
 type findings []Problem
 
 func (f *findings) add(health Health, code, node, text, command string) {
@@ -122,7 +121,8 @@ func (f *findings) rollout(r *Rollout) {
 	f.add(health, "rollout-"+string(r.Status), "", text, "ferryman rollout status")
 }
 
-// major adds the phase of a major upgrade. An incomplete rollback path is reported by attention.
+// major adds the phase of a major upgrade. The attention method reports an incomplete rollback
+// path.
 func (f *findings) major(r model.Report) {
 	m, phase := r.State.Major, render.MajorPhase(r)
 	switch {
@@ -173,7 +173,7 @@ func (f *findings) node(r model.Report, m model.Member) {
 // ferrymanCommand finds a command that a message recommends.
 var ferrymanCommand = regexp.MustCompile("`(ferryman [^`]{1,200})`")
 
-// attention adds the warnings that `ferryman status` prints under that heading.
+// attention adds the warnings from the Attention section of `ferryman status`.
 func (f *findings) attention(r model.Report) {
 	nodes := map[string]bool{}
 	for id, m := range r.State.Members {

@@ -94,7 +94,7 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 				"reach the api-server"}
 	}
 	if stale.Code != "" {
-		// Of the last report's problems, only an outage that was not seen to end still matters.
+		// Keep only the stale report's critical problems, because that outage may be continuing.
 		all = slices.DeleteFunc(all, func(p Problem) bool { return p.Health != HealthCritical })
 		for i := range all {
 			all[i].Health, all[i].Text = HealthStale, "last reported: "+all[i].Text
@@ -154,7 +154,7 @@ func Lags(r model.Report) map[string]int64 {
 func (h Health) rank() int { return slices.Index(Healths[:], h) }
 
 func mostUrgent(all []Problem) []Problem {
-	// A past loss is reported for a day, and must not hide what can still be repaired.
+	// Data loss stays listed for a day, so rank it after equally severe problems that can be fixed.
 	urgency := func(p Problem) int {
 		if p.Code == codeDataLoss {
 			return 2*p.Health.rank() + 1

@@ -58,7 +58,6 @@ type Session struct {
 	nodeTimes   []time.Duration
 }
 
-// result is the outcome of one scenario.
 type result struct {
 	act  act
 	took time.Duration
@@ -210,7 +209,8 @@ func (p *Session) form(ctx context.Context) (err error) {
 	if p.Doc, err = p.Cluster.FirstDocument(); err != nil {
 		return err
 	}
-	// A short lease saves time, but the dashboard would warn about every agent until its restart.
+	// Use the default lease for a live demo. A short one is faster, but the dashboard would warn
+	// about every agent until its restart.
 	if failover := &p.Doc.Database.Failover; p.view.live && failover.Mode == model.FailoverAutomatic {
 		failover.LeaseTTL = model.DefaultLeaseTTL
 	}
@@ -420,7 +420,6 @@ func (p *Session) ReadBack(ctx context.Context) {
 	}
 }
 
-// broken reports whether any check failed.
 func (p *Session) broken() bool {
 	failed := slices.ContainsFunc(p.results, func(r result) bool { return r.err != nil })
 	acked, _, _ := p.Writer.Seen("")

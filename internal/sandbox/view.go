@@ -48,7 +48,6 @@ func (v *view) ended(r result) {
 	v.line("   passed in %.1fs; longest write pause %s", r.took.Seconds(), r.gap.Round(time.Millisecond))
 }
 
-// wipe erases the table.
 func (v *view) wipe() {
 	if v.drawn > 0 {
 		fmt.Fprintf(v.out, "\x1b[%dA\x1b[J", v.drawn)

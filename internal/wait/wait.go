@@ -23,7 +23,7 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 var phase = rand.N(time.Minute)
 
 // Tick returns the time until this process's next multiple of period, which is at most period.
-// Loops that poll at such times wake the process together, and that is most of what polling costs.
+// Loops that sleep until then share their wake-ups, which are the main cost of polling.
 func Tick(period time.Duration) time.Duration {
 	// Counting from the minute keeps a period such as a third of a second in step with the seconds.
 	return period - (time.Duration(time.Now().UnixNano())+phase)%time.Minute%period

@@ -226,7 +226,6 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []model.Package,
 	return added, checkSideEffects(removes, touches)
 }
 
-// isNewer reports whether version is higher than other.
 func (a Apt) isNewer(ctx context.Context, version, other string) bool {
 	_, err := a.Host.Run(ctx, "", "dpkg", "--compare-versions", version, "gt", other)
 	return err == nil

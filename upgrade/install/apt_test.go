@@ -62,7 +62,7 @@ func debOf(nameVersion string) string {
 	return name + "_" + strings.ReplaceAll(version, ":", "%3a") + "_amd64.deb"
 }
 
-// named is the reverse, of a path.
+// named returns the package name and version in the path of a .deb file.
 func named(path string) (name, version string) {
 	f := strings.Split(filepath.Base(path), "_")
 	return f[0], strings.ReplaceAll(f[1], "%3a", ":")

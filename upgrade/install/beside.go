@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-// besideLink names the package release that InstallBeside has installed, until it is selected.
+// besideLink points to the release that InstallBeside has installed, until Switch selects it.
 const besideLink = "beside"
 
 // InstallBeside makes the programs of a staged release usable without making it current. That is
@@ -29,7 +29,7 @@ func (s *Store) InstallBeside(ctx context.Context, engine, version, digest strin
 				"upgrade needs both; use packages whose names contain the major version, or a tarball (archive)",
 				model.ErrRefused, in.Package.Name)
 		}
-		// Even a package that the operator has installed must be held.
+		// Call install even if the operator has installed the package, to hold it against upgrades.
 		if err := s.install(ctx, model.ReleaseKey(engine, version), *in.Package); err != nil {
 			return err
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 )
 
-// maxRedirects is the number of HTTP redirects that a download follows.
 const maxRedirects = 5
 
 // finalError is a failure that retrying will not fix, but that is not the release's fault.

@@ -309,7 +309,7 @@ func TestRollbackIncludesPackagesInstalledLater(t *testing.T) {
 	}
 }
 
-func TestRpmsAreRefused(t *testing.T) {
+func TestRpmStagingErrors(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change func(*redhat)

@@ -81,13 +81,13 @@ func (s *Store) fetch(ctx context.Context, a model.Archive) (*os.File, error) {
 	}
 	d := &download{Store: s, Archive: a, url: u}
 	if err = d.run(ctx); d.resumed && errors.Is(err, ErrRefused) {
-		// The release may be fine: the first part could date from before a power failure.
+		// Do not blame the release yet: a power failure may have damaged the first part.
 		s.log.Warn("a resumed download failed verification; restarting it from the beginning", "url", a.URL, "err", err)
 		err = d.run(ctx)
 	}
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrRefused) {
-		// This includes a 404: the desired state may be published before the tarball, or a proxy
-		// may answer for a server that is down.
+		// Treat the error as temporary, even a 404: the desired state may be published before the
+		// tarball, or a proxy may answer for a server that is down.
 		err = NotReady{err}
 	}
 	return d.file, err
@@ -261,8 +261,8 @@ func stalled(ctx context.Context, err error) error {
 	return err
 }
 
-// copyLocal copies a file:// tarball, so that it cannot change between verification and use. Such a
-// copy has no validator, so the file is empty.
+// copyLocal copies a file:// tarball, so that it cannot change between verification and use. A
+// local copy is never resumed, so d.file is empty at the start.
 func (d *download) copyLocal(ctx context.Context) error {
 	src, err := os.Open(d.url.Path)
 	if err != nil {
@@ -281,7 +281,6 @@ func (d *download) copyLocal(ctx context.Context) error {
 	return err
 }
 
-// verify checks the file's size and digest.
 func (d *download) verify(ctx context.Context) error {
 	sum, size, err := hash(cancelable(ctx, io.NewSectionReader(d.file, 0, math.MaxInt64)))
 	if err == nil && (size != d.Size || sum != d.SHA256) {

@@ -28,7 +28,6 @@ func writeJSON(path string, v any, mode os.FileMode, opts ...atomicfile.Option) 
 	return atomicfile.Write(path, append(raw, '\n'), mode, opts...)
 }
 
-// readJSON decodes the file at path.
 func readJSON[T any](path string) (v T, err error) {
 	raw, err := os.ReadFile(path)
 	if err == nil {
@@ -37,7 +36,6 @@ func readJSON[T any](path string) (v T, err error) {
 	return v, err
 }
 
-// ignoreMissing returns err, or nil if it says that a file does not exist.
 func ignoreMissing(err error) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -45,7 +43,6 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// readerFunc adapts a function to io.Reader.
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
@@ -68,9 +65,9 @@ func hash(r io.Reader) (sum string, size int64, err error) {
 }
 
 // makeDir creates a directory atomically: fill writes and syncs the files under a temporary name,
-// and the directory is then renamed. An existing directory is replaced; it is either incomplete or
-// fill has copied what is still needed. A crash during the replacement loses it, and it must be
-// fetched again.
+// and the directory is then renamed. An existing directory is replaced, so fill must copy anything
+// that is still needed from it. After a crash during the replacement, the directory may be missing
+// and its content must be fetched again.
 func makeDir(path string, fill func(dir string) error) (err error) {
 	parent := filepath.Dir(path)
 	if err := os.MkdirAll(parent, 0o755); err != nil {

@@ -79,7 +79,6 @@ func (OnHost) Locked(path string) (string, error) {
 	return describeProcess(int(lock.Pid)), nil
 }
 
-// describeProcess describes a process for messages.
 func describeProcess(pid int) string {
 	stat, err := proc.ReadStat(pid)
 	if err != nil {

@@ -33,7 +33,7 @@ type KeptFile struct {
 	model.Package
 	// Extra marks a dependency that is installed only if the host has no version of it.
 	Extra bool `json:"extra,omitempty"`
-	// Replaces is a version of an extra package that is too old, and so counts as none.
+	// Replaces is an installed version of an Extra package that is too old, and so is replaced.
 	Replaces string `json:"replaces,omitempty"`
 	File     string `json:"file"`
 	SHA256   string `json:"sha256"`
@@ -130,8 +130,8 @@ func (k Keep) put(p model.Package, fill func(dir string) ([]KeptFile, error)) er
 	})
 }
 
-// prune deletes the oldest cached versions of a package, except those in but, until count remain.
-// It also deletes unfinished entries.
+// prune deletes the oldest cached versions of a package until count remain, sparing the versions
+// listed in the parameter but. It also deletes unfinished entries.
 func (k Keep) prune(name string, count int, but ...string) error {
 	entries, err := os.ReadDir(string(k))
 	err = ignoreMissing(err)

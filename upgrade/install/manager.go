@@ -97,8 +97,8 @@ func ToolOf(h Host, keep Keep) (Tool, error) {
 // sparePart is the free disk space required in addition to the packages.
 const sparePart = 64 << 20
 
-// errBroken requires manual repair. During Stage the host is at fault; during Switch the package
-// may be.
+// errBroken means that the package manager needs manual repair. During Stage the host is to blame;
+// during Switch the package may be.
 var errBroken = errors.New("the package manager needs repair")
 
 const unresolvable = "the package cannot be installed with its dependencies"
@@ -362,7 +362,6 @@ func (m Manager) siblings(ctx context.Context, p model.Package, installed bool) 
 	return siblings, err
 }
 
-// checkDiskSpace checks that there is enough disk space for the packages.
 func (m Manager) checkDiskSpace(ctx context.Context, parts []model.Package) error {
 	files, unpacked := m.Tool.sizes(ctx, parts)
 	if err := os.MkdirAll(string(m.Keep), 0o755); err != nil {
@@ -418,8 +417,8 @@ func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, fil
 	if len(stay) == 0 {
 		return nil
 	}
-	// The old version is still installed, so anything that conflicts with it now would block the
-	// rollback.
+	// Dry-run the new dependencies alone. The old version is still installed, so a conflict now
+	// means that they would also block a rollback.
 	return wrap(m.Tool.install(ctx, p, stay, nil, true), "a rollback to %s %s would be impossible because it "+
 		"conflicts with dependencies of the new version", name, now)
 }
@@ -428,7 +427,7 @@ func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, fil
 // that were installed later or that no dependency names.
 func (m Manager) cacheInstalled(ctx context.Context, p model.Package, parts []model.Package) error {
 	kept, _ := m.Keep.Read(p)
-	// An extra file would be installed only if the host had no version of it.
+	// Extra files do not count, because they are installed only on a host that lacks the package.
 	own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool { return f.Extra })
 	if len(without(parts, packagesOf(own))) == 0 {
 		return nil

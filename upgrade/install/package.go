@@ -62,8 +62,8 @@ const (
 	programsDir = "bin"
 )
 
-// cachePackage has root cache a package. It does so even for an installed package, to allow a
-// rollback to it, and even for a cached one, to check for new conflicts.
+// cachePackage asks the root installer to cache a package. It does so even if the package is
+// installed, to allow a rollback to it, and even if it is cached, to check for new conflicts.
 func (s *Store) cachePackage(ctx context.Context, key string, p model.Package) error {
 	if s.packages == nil {
 		return NotReady{ErrPackage}

@@ -133,7 +133,7 @@ func TestInstalledPackageVersionIsAuthoritative(t *testing.T) {
 
 func first(_ install.Installed, err error) error { return err }
 
-func TestPackagesAreRefused(t *testing.T) {
+func TestPackageStagingErrors(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change  func(*installer)

@@ -17,8 +17,8 @@ import (
 
 var (
 	debianServer = regexp.MustCompile(`^postgresql-[0-9]+$`)
-	// sharedByMajors are the packages of which a host has one version for all of its servers. Each
-	// version supports the older servers, and a new server often requires the latest.
+	// sharedByMajors are the packages that all PostgreSQL major versions on a host share. Their
+	// newer versions support older servers, and a new server often requires the latest.
 	sharedByMajors = []string{"libpq5", "postgresql-common", "postgresql-client-common", "postgresql-common-dev"}
 
 	clusterDefaults = "/etc/postgresql-common/createcluster.conf"
@@ -42,8 +42,8 @@ func (a Apt) isSecondServer(ctx context.Context, p model.Package) (bool, error) 
 	return second, err
 }
 
-// withoutMainCluster runs a command that installs p. It keeps the scripts of a second server from
-// creating a cluster, which would take the name that the upgraded one needs, and start at boot.
+// withoutMainCluster runs a command that installs p. If p is a second server, it keeps the package
+// scripts from creating a cluster, which would take the upgraded cluster's name and start at boot.
 func (a Apt) withoutMainCluster(ctx context.Context, p model.Package, command func() error) error {
 	if second, err := a.isSecondServer(ctx, p); err != nil {
 		return err

@@ -40,8 +40,8 @@ func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...str
 	return gone, err
 }
 
-// inUse returns a function that reports whether a release directory is in use. Links count even if
-// their targets are damaged.
+// inUse returns a function that reports whether a release directory is in use. A directory that a
+// link such as "current" points to counts as in use even if it is damaged.
 func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, error) {
 	links, globErr := filepath.Glob(s.path(engine, serviceLink("*", "*")))
 	pids, err := proc.All()
@@ -67,7 +67,8 @@ func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, err
 		paths = append(paths, abs)
 	}
 	for _, pid := range pids {
-		// An error means that the process has exited or is another user's, which inUse covers.
+		// Ignore processes that have exited or are another user's; the caller passes those in
+		// inUse.
 		if exe, err := proc.Executable(pid); err == nil {
 			paths = append(paths, exe)
 		}

@@ -23,7 +23,6 @@ var (
 	dnfCaches = []string{"/var/cache/dnf/*/packages", "/var/cache/libdnf5/*/packages"}
 )
 
-// query runs a query of the available packages.
 func (d Dnf) query(ctx context.Context, args ...string) (string, error) {
 	return run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available"}, args)...)
 }
@@ -144,7 +143,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []model.Package) ([]K
 		if f.Extra = len(now) == 0; f.Extra {
 			continue
 		}
-		// A package that requires the exact version is upgraded along with it.
+		// Another installed package may change only if it requires the exact version of a part.
 		out, err := run(ctx, d.Host, dir, "rpm", "-qp", "--requires", filepath.Join(dir, f.File))
 		if err != nil {
 			return nil, err

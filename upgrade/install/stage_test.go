@@ -337,7 +337,7 @@ func TestSwitch(t *testing.T) {
 	must(t, s.Switch(t.Context(), "valkey", "2.0", two.SHA256))
 }
 
-// TestSwitchIsAtomic: readers see one release or the other at every moment.
+// TestSwitchIsAtomic checks that a concurrent reader always sees the old or the new release.
 func TestSwitchIsAtomic(t *testing.T) {
 	t.Parallel()
 	dir := base(t)
@@ -398,7 +398,7 @@ func TestPrune(t *testing.T) {
 	for i := range 7 {
 		all = append(all, stage(t, s, fmt.Sprint(i)))
 	}
-	// 0 runs, 1 is named by the caller, 2 runs as a script, 4 was current before 3.
+	// Release 0 is running, 1 is passed as in use, 2 runs as a script, 3 is current, 4 is previous.
 	must(t, s.Switch(t.Context(), "valkey", "4", all[4].SHA256))
 	must(t, s.Switch(t.Context(), "valkey", "3", all[3].SHA256))
 	sleep, err := exec.LookPath("sleep")
@@ -457,8 +457,8 @@ func TestPrune(t *testing.T) {
 	}
 }
 
-// startRetry starts a program that was just written: while another test forks, its descriptor for
-// writing may still be open there ("text file busy").
+// startRetry starts a program that was just written. It retries on "text file busy", because a
+// child forked by another test may briefly hold the file open for writing.
 func startRetry(cmd *exec.Cmd) error {
 	for {
 		err := cmd.Start()

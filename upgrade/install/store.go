@@ -124,7 +124,6 @@ func (s *Store) change(ctx context.Context, what string, f func() error) (err er
 	return wrap(err, "%s", what)
 }
 
-// wrap adds a prefix to err, unless it is nil.
 func wrap(err error, format string, args ...any) error {
 	if err == nil {
 		return nil

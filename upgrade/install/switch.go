@@ -109,7 +109,8 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 			return s.link(engine, current, asInstalled)
 		}
 		in, err := s.find(engine, version, digest)
-		// A damaged current release, such as a deleted directory, must not prevent the switch.
+		// Read only the link, so that a damaged or deleted current release cannot prevent the
+		// switch.
 		now, linkErr := s.readLink(engine, current)
 		if err := cmp.Or(err, linkErr); err != nil {
 			return err
@@ -125,7 +126,7 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 				return fmt.Errorf("package %s %s: %w", p.Name, p.Version, err)
 			}
 		}
-		if now != name && now != "" { // first, so that a rollback is always possible
+		if now != name && now != "" { // update the previous link first, so that a rollback is always possible
 			if err := s.link(engine, previous, now); err != nil {
 				return err
 			}

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// backLink is the rollback target of a trial. It is created beforehand, because renaming it
-	// over the current link works on a full disk.
+	// backLink points to the rollback target of an unconfirmed upgrade. It is created in advance,
+	// so that a rollback is only a rename, which works on a full disk.
 	backLink  = "back"
 	trialFile = "trial.json"
 	// asInstalled is the link target that selects the program installed on the host instead of a
@@ -89,14 +89,15 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 		case err != nil:
 			return err
 		case onTrial && back == name:
-			// Returning to the rollback target needs no trial.
+			// The rollback target is a confirmed release, so switching to it needs no new trial.
 			if err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {
 				return err
 			}
 			s.log.Info("switched back to the previous release", "engine", engine, "version", version, "from", now, "to", name)
 			return s.removeTrial(engine)
 		case !onTrial: // an unconfirmed release must not become the rollback target
-			// Link before writing the record, so that a crash never looks like a rollback.
+			// Create backLink before the record: a record without the link would look like a
+			// rollback.
 			if err := s.link(engine, backLink, now); err != nil {
 				return err
 			}

@@ -254,9 +254,9 @@ func TestUnconfirmedUpgradeWithUnreadableRecord(t *testing.T) {
 	}
 }
 
-// A record of a third release, whose switch was cut off, does not let what is on trial run
-// uncounted.
-func TestInterruptedUpgradeToThirdRelease(t *testing.T) {
+// A switch to a third release is interrupted after writing its record. The starts of the current,
+// unconfirmed release can then no longer be counted, so it is rolled back.
+func TestInterruptedSecondUpgradeRollsBackTheUnconfirmedOne(t *testing.T) {
 	t.Parallel()
 	s, dir := tried(t)
 	two, err := os.Readlink(filepath.Join(dir, "current"))
@@ -267,7 +267,6 @@ func TestInterruptedUpgradeToThirdRelease(t *testing.T) {
 	currentIs(t, s, "1")
 }
 
-// Where nothing can be put back, whoever starts the program is told.
 func TestStartFailsIfRollbackIsImpossible(t *testing.T) {
 	t.Parallel()
 	s, dir := tried(t)
@@ -277,8 +276,8 @@ func TestStartFailsIfRollbackIsImpossible(t *testing.T) {
 	}
 }
 
-// A power cut between any two of a switch's writes leaves no trial that nobody
-// began, and the next attempt brings it about.
+// After a power failure between any two writes of Try, the old release is current and there is no
+// trial. Calling Try again succeeds.
 func TestInterruptedAgentUpgrade(t *testing.T) {
 	t.Parallel()
 	for _, cut := range []string{"current", "trial.json", "back"} {
@@ -289,7 +288,7 @@ func TestInterruptedAgentUpgrade(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// What is written from there on is undone.
+			// Simulate the power failure by undoing the writes, from the last back to cut.
 			undo := map[string]func() error{
 				"current":    func() error { return relink(filepath.Join(dir, "current"), one) },
 				"trial.json": func() error { return os.Remove(filepath.Join(dir, "trial.json")) },
@@ -315,9 +314,9 @@ func TestInterruptedAgentUpgrade(t *testing.T) {
 	}
 }
 
-// While a release is on trial its way back stays, whatever becomes of the next
-// switch: here there is no room for its record.
-func TestRollbackTargetIsKept(t *testing.T) {
+// An unconfirmed release keeps its rollback target even if the next upgrade fails, here because the
+// disk is full.
+func TestRollbackTargetSurvivesAFailedUpgrade(t *testing.T) {
 	t.Parallel()
 	s, _ := tried(t)
 	began(t, s, "a", 1, "")
@@ -334,7 +333,7 @@ func relink(path, name string) error {
 	return errors.Join(os.Remove(path), os.Symlink(name, path))
 }
 
-// What is on trial and what it would go back to are never deleted.
+// Prune deletes neither an unconfirmed release nor its rollback target.
 func TestPruneKeepsReleasesOfUnconfirmedUpgrade(t *testing.T) {
 	t.Parallel()
 	s, _ := tried(t)
@@ -344,7 +343,7 @@ func TestPruneKeepsReleasesOfUnconfirmedUpgrade(t *testing.T) {
 	}
 }
 
-// A release that its check refuses is not staged, and stays away.
+// A release that Options.Check rejects is not staged.
 func TestCheckRejectsUnusableRelease(t *testing.T) {
 	t.Parallel()
 	said := errors.New("it is for another kind of machine")

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-func TestWithoutExclusionsKeepsTheOperatorsOwn(t *testing.T) {
+func TestUnholdKeepsOperatorExclusions(t *testing.T) {
 	t.Parallel()
 	for before, want := range map[string]string{
 		"[main]\n":                         "[main]\nexcludepkgs=\n",

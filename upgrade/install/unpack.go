@@ -33,7 +33,6 @@ type Limits struct {
 	Entries int   // files, links and directories, including implied ones; 200,000 when 0
 }
 
-// maxPath is the longest path in an archive, in bytes.
 const maxPath = 1024
 
 // maxWindow limits the memory for decompression. It equals the default of the zstd program.

@@ -332,7 +332,7 @@ func TestUnpackNotAnArchive(t *testing.T) {
 }
 
 // Unpacking an endless stream of headers must terminate, however well it compresses.
-func TestUnpackEndless(t *testing.T) {
+func TestUnpackStopsOnEndlessHeaders(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -366,7 +366,7 @@ func TestUnpackEndsWithContext(t *testing.T) {
 	}
 }
 
-// TestUnpackOnFullDisk: a full disk is not the artefact's fault.
+// A full disk is reported as the host's fault, not the tarball's.
 func TestUnpackOnFullDisk(t *testing.T) {
 	t.Parallel()
 	err := install.UnpackInto(t.Context(), bytes.NewReader(gz(t, tarOf(t, file("f", "12345")))), t.TempDir(), 4)
@@ -375,8 +375,7 @@ func TestUnpackOnFullDisk(t *testing.T) {
 	}
 }
 
-// memoryDir is a directory where a sync costs nothing, if the system has one: a fuzzer needs
-// thousands.
+// memoryDir returns a directory in memory if possible, because fuzzing makes thousands of syncs.
 func memoryDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "unpack")

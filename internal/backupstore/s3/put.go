@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// An upload has at most 10,000 parts, and buffers `parallel` of them. Files of up to 62 GiB use
-	// the smallest size.
+	// S3 allows 10,000 parts per upload, and Put buffers `parallel` parts in memory. Files of up to
+	// 62 GiB use minPartSize.
 	minPartSize = 8 << 20
 	maxParts    = 8000
 	parallel    = 2

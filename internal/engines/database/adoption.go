@@ -62,8 +62,8 @@ func ConnectionProblem(ctx context.Context, db config.Database) string {
 	return ""
 }
 
-// CheckAdoptable refuses to adopt the database of a node whose agent does not see a usable one,
-// because no other database could be adopted or created afterwards.
+// CheckAdoptable returns an error unless the node's agent sees a database that can be adopted.
+// Adoption happens only once, so after a wrong one no database could be adopted or created.
 func CheckAdoptable(r model.Report, node string) error {
 	m, ok := r.State.Member(node)
 	if !ok {

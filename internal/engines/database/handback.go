@@ -79,7 +79,7 @@ func forget(ctx context.Context, db config.Database) error {
 	return p.Run(ctx)
 }
 
-// planHandBack leaves the engine usable for the plan's steps, which connect again.
+// planHandBack returns the plan for db. It closes the engine; the plan's steps reconnect as needed.
 func planHandBack(ctx context.Context, db config.Database, r handback.Request) (*handback.Plan, error) {
 	e, err := OpenEngine(ctx, db)
 	if err != nil {

@@ -12,7 +12,6 @@ import (
 	"ferryman/model"
 )
 
-// maxPassword is the maximum length of a password file, in bytes.
 const maxPassword = 512
 
 // readPassword reads a one-line password file. Errors never include its content.
@@ -28,7 +27,7 @@ func readPassword(path string) (string, error) {
 	}
 	decoded, err := text.Decode(raw)
 	password := strings.TrimRight(string(decoded), "\r\n")
-	// The password is written to line-based configuration files.
+	// Reject control characters, because the password is written to line-based configuration files.
 	control := func(r rune) bool { return unicode.IsControl(r) && r != '\t' }
 	if err != nil || password == "" || len(raw) > maxPassword || strings.ContainsFunc(password, control) {
 		return "", fmt.Errorf("%w: database.password_file: %s must contain one line of at most %d bytes, "+
@@ -37,8 +36,8 @@ func readPassword(path string) (string, error) {
 	return password, nil
 }
 
-// passwordReader returns a dbhooks.Config.ReadPassword for path, which held last when it was read.
-// The file is briefly empty or missing while an operator replaces it.
+// passwordReader returns a dbhooks.Config.ReadPassword that rereads path. On an error it also
+// returns the last valid password, initially last: the file may be in the middle of a replacement.
 func passwordReader(path, last string) func() (string, error) {
 	var mu sync.Mutex
 	return func() (string, error) {

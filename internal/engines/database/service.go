@@ -75,8 +75,8 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 	return fmt.Sprintf("unit %s %s; run `sudo ferryman setup` on this host", unit, problem)
 }
 
-// Guarded returns the index of the service that needs the guard, or -1. A node has one guard, so
-// two such services are an error. So is a tier that the engine does not have.
+// Guarded returns the index of the service that needs the guard (the fencing watchdog), or -1. It
+// fails if two services need the node's one guard, or if a service has an unknown tier.
 func Guarded(all []config.Database, traits []model.Traits) (int, error) {
 	found := -1
 	for i, db := range all {
@@ -148,8 +148,8 @@ func CheckFiles(section string, db config.Database) error {
 	return errors.Join(errs...)
 }
 
-// BackupWorkDir returns the directory for a service's snapshots and restored copies. That is its
-// data directory, so that a copy can be installed by renaming it, unless a user's program owns it.
+// BackupWorkDir returns the directory for a service's snapshots and restored copies: normally its
+// data directory, so that a rename can install a copy. An external engine gets a separate one.
 func BackupWorkDir(cfg config.Config, db config.Database) string {
 	if builtin.Get(db.Engine).External {
 		return filepath.Join(cfg.DataDir, "backups", db.Slot)

@@ -130,7 +130,7 @@ func checkpoint(ctx context.Context, e dbhooks.Engine) error {
 	return err
 }
 
-// pendingWork returns what a responsive database is busy with after its checkpoint timed out.
+// pendingWork returns the database's running task, if its checkpoint timed out and it responds.
 func pendingWork(ctx context.Context, e dbhooks.Engine, checkpointErr error) *model.Work {
 	if !errors.Is(checkpointErr, context.DeadlineExceeded) && !errors.Is(checkpointErr, os.ErrDeadlineExceeded) {
 		return nil

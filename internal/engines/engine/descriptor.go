@@ -85,10 +85,10 @@ type Descriptor struct {
 	Layout func(Service, Unit) (Layout, error)
 	// AvoidsPackage reports whether the service certainly does not run from the named OS package.
 	AvoidsPackage func(s Service, name string) bool
-	// Misplaced returns a warning if the service needs a Relocation, or "".
+	// Misplaced returns a warning if a major upgrade has left the service in need of a Relocation.
 	Misplaced func(Service) string
 	// Relocation plans a relocation, or returns nil if none is needed. root is the host's root
-	// directory, or "" for this host. fixed is a text whose paths must remain valid.
+	// directory, or "" for this host. Any path that occurs in fixed must remain valid.
 	Relocation func(s Service, root, fixed string) (*Relocation, error)
 	// PrepareProcess runs in the database's unit just before the server is executed. It can only
 	// log failures, because they must not keep the database down.

@@ -23,11 +23,11 @@ type Installation struct {
 	Examine func(context.Context, Runner) (Content, error)
 }
 
-// Runner runs a program as the database's user and returns its output. Root leaves everything in
-// that user's directories to it, because it could have planted links there.
+// Runner runs a program as the database's user and returns its output. Root accesses that user's
+// directories only through a Runner, because the user could have planted symlinks in them.
 type Runner func(ctx context.Context, stdin string, argv ...string) (string, error)
 
-// ContentKind says what a server holds.
+// ContentKind classifies the data that a server already has.
 type ContentKind int
 
 // An unused database has only what its package created.
@@ -43,9 +43,9 @@ type Content struct {
 	Kind ContentKind
 	// Paths must be moved away, if they exist, for the node to begin without data.
 	Paths []string
-	// Unmovable is why they cannot simply be renamed, or "".
+	// Unmovable is why Paths cannot simply be renamed, or "".
 	Unmovable string
-	// Unadoptable is why the server cannot become the first primary as it runs, or "".
+	// Unadoptable is why the running server cannot be adopted as the first primary, or "".
 	Unadoptable string
 	// Password is set if the agents must use the server's existing password, as when they share it
 	// with clients. It points to "" if the server needs none.

@@ -2,8 +2,8 @@ package engine
 
 import "regexp"
 
-// Relocation gives a service the unit and the directories that the host's packages use for the
-// version of its data, after a major upgrade has converted those in place.
+// Relocation moves a service to the unit and directories that the host's packages use for its new
+// major version. A major upgrade converts the data in place, under the old version's names.
 type Relocation struct {
 	// From and To are the major versions.
 	From, To string

@@ -123,7 +123,7 @@ func (p *Plan) Rescue(path, dir string) string {
 // Program returns the path under which the database's unit will find a program. If that belongs to
 // a release tarball, a step copies the release.
 func (p *Plan) Program(path string) string {
-	// Keep the last element, because some programs act on their name.
+	// Do not resolve a symlink in the file name: some programs behave according to their name.
 	path = filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
 	home := resolve(p.Home)
 	inside, err := filepath.Rel(home, path)
@@ -168,13 +168,13 @@ func copyTree(ctx context.Context, from, to string) (err error) {
 	return atomicfile.Rename(draft, to)
 }
 
-// IsMoved reports whether Move has moved from to to.
+// IsMoved reports whether Move(from, to) has already been completed.
 func IsMoved(from, to string) bool {
 	target, _ := os.Readlink(from)
 	return target == to
 }
 
-// CanMove reports whether from is a directory on the file system on which to would be.
+// CanMove reports whether from is a directory on the same file system as its destination.
 func CanMove(from, to string) bool {
 	var source, target syscall.Stat_t
 	for syscall.Stat(to, &target) != nil && to != filepath.Dir(to) {

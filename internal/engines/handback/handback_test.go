@@ -12,7 +12,7 @@ func read(path string) string {
 	return string(raw)
 }
 
-func TestUsesFindsFerrymansPaths(t *testing.T) {
+func TestPlanDetectsPathsDeletedWithFerrymansPackage(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"/etc/ferryman/archive.sh %p":            "refused",
@@ -33,7 +33,7 @@ func TestUsesFindsFerrymansPaths(t *testing.T) {
 	}
 }
 
-func TestWriteKeepsEveryEarlierContent(t *testing.T) {
+func TestWriteKeepsACopyOfEachReplacedVersion(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "db.conf")
 	if err := os.WriteFile(path, []byte("original"), 0o644); err != nil {
@@ -57,7 +57,7 @@ func TestWriteKeepsEveryEarlierContent(t *testing.T) {
 	}
 }
 
-func TestProgramsLeaveTheReleaseStore(t *testing.T) {
+func TestProgramPathsDoNotDependOnTheReleaseStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	tarball, pkg := filepath.Join(dir, "7.0-abc"), filepath.Join(dir, "package")

@@ -12,8 +12,9 @@ import (
 	"strings"
 )
 
-// FreezeReason marks the freeze that is requested once every node has confirmed the pause. It tells
-// the hosts that follow, which may have no quorum, that no agent will act, and forbids a resume.
+// FreezeReason marks the freeze that is requested once every node has confirmed the pause. It
+// forbids a resume, and tells hosts handed back later, perhaps without a quorum, that no agent will
+// act.
 const FreezeReason = "the cluster is being handed back to its operator"
 
 // Engine is implemented by the engines that support a hand-back.
@@ -44,7 +45,7 @@ type Request struct {
 	Forget bool
 }
 
-// Summary is that process's answer. Root must not trust it.
+// Summary is the reply of the process that handles one service. Root must not trust it.
 type Summary struct {
 	Steps []string // the changes, each as an imperative sentence
 	Notes []string // what the operator has to know
@@ -58,7 +59,7 @@ type Summary struct {
 
 	// Movable is set if the data directory can be renamed while the server runs.
 	Movable bool
-	// MovesData and CopiesRelease report what goes to Request.Destination.
+	// MovesData and CopiesRelease report whether the data and the release go to the Destination.
 	MovesData, CopiesRelease bool
 	// UsesOldPaths is set if the running server needs the previous paths of those files.
 	UsesOldPaths bool
@@ -109,8 +110,8 @@ var purged = regexp.MustCompile(
 // IsPurged reports whether path is deleted with Ferryman's package.
 func IsPurged(path string) bool { return purged.MatchString(filepath.Clean(path)) }
 
-// Uses declares that the database will go on using a path or command. If that is in the agent's
-// state directory, a purge keeps the directory. Any other file of Ferryman prevents the hand-back.
+// Uses declares that the database will keep using the paths in text. A path in the agent's state
+// directory makes a package purge keep that directory. Any other Ferryman path fails the plan.
 func (p *Plan) Uses(what, text string) {
 	for _, m := range purged.FindAllStringSubmatch(text, -1) {
 		if strings.HasPrefix(m[1], "/var/lib/") {

@@ -28,9 +28,9 @@ const (
 	abortTimeout = 5 * time.Second
 )
 
-// For returns the backups of e, or nil if it has none. name is the engine's name, which a
-// repository records. workDir receives temporary files, and must be on the file system of the data
-// if the engine installs a restored copy by renaming it.
+// For returns the backup engine for e, or nil if e supports no backups. name is the engine's name,
+// which a repository records. workDir receives temporary files, and must be on the file system of
+// the data if the engine installs a restored copy by renaming it.
 func For(e dbhooks.Engine, name, workDir string) dbhooks.BackupEngine {
 	if user, ok := e.(storeUser); ok {
 		user.UseStores(OpenStore)
@@ -57,7 +57,7 @@ func (b *backups) BackupTraits() model.BackupTraits { return b.traits }
 
 func (b *backups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
 	access := backupstore.Write
-	if job.TakeOver && job.Second { // the first is taken by ActivateRestore
+	if job.TakeOver && job.Second { // ActivateRestore takes over the first repository
 		access = backupstore.TakeOver
 	}
 	return b.withRepository(ctx, job, access, func(*backupstore.Repository) error { return nil })
@@ -96,8 +96,8 @@ func (b *backups) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id s
 	}
 	defer os.RemoveAll(job.Dir) // the next call reports a failure
 	err = b.withRepository(ctx, job, backupstore.Write, func(repo *backupstore.Repository) error {
-		// Only one backup runs at a time, so the unfinished ones are abandoned. Without the right
-		// to delete, as in a write-once bucket, backups must still be taken.
+		// Only one backup runs at a time, so any unfinished ones were abandoned. A failed cleanup
+		// must not prevent the backup, because a write-once bucket forbids deletion.
 		if err := repo.CleanUp(ctx, time.Now().Add(-abandonedAfter)); err != nil {
 			job.Notef("%v", err)
 		}

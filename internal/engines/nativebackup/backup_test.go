@@ -233,7 +233,7 @@ func TestNewClusterTakesTheRepositoryOver(t *testing.T) {
 	wantError(t, err, model.ErrInvalid, key)
 }
 
-func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
+func TestReclaimingARepositoryHidesTheOtherClustersBackups(t *testing.T) {
 	t.Parallel()
 	ctx, n, drill := t.Context(), newNode(t), newNode(t)
 	own := n.backUp("real")
@@ -266,7 +266,7 @@ func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
 	}
 }
 
-func TestOutdatedServerIsNotBackedUp(t *testing.T) {
+func TestFencedServerIsNotBackedUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.do(model.OpFence, 1)

@@ -13,7 +13,6 @@ import (
 	"ferryman/model"
 )
 
-// withRepository opens the job's repository and calls use.
 func (b *backups) withRepository(
 	ctx context.Context, job dbhooks.BackupJob, access backupstore.Access, use func(*backupstore.Repository) error,
 ) error {
@@ -66,7 +65,8 @@ func (b *backups) CheckRepository(ctx context.Context, r dbhooks.Repository) err
 // function that closes it.
 func OpenStore(r dbhooks.Repository) (backupstore.Store, func(), error) { return openFolder(r, "") }
 
-// storeUser is implemented by an engine whose backup tool leaves some records to the engine.
+// storeUser is implemented by an engine that has its own backup tool, but needs direct access to
+// the storage for records such as the owner's.
 type storeUser interface {
 	UseStores(open func(dbhooks.Repository) (backupstore.Store, func(), error))
 	OwnerFolder(dbhooks.Repository) string

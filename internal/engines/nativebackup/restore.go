@@ -40,7 +40,7 @@ func (b *backups) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (_ m
 	if job.Dir, err = b.emptyDir(copyName); err != nil {
 		return model.RestorePoint{}, err
 	}
-	// The check keeps the cluster from giving up its data for files that it cannot load.
+	// Check the files now, so that the cluster never replaces its data with an unloadable backup.
 	point, err := b.downloadAndCheck(ctx, job)
 	if err == nil {
 		err = b.saveRecord(record{Restore: job.Restore, Backup: job.Backup})
@@ -113,7 +113,7 @@ func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 }
 
 func (b *backups) activate(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
-	// An engine takes missing files for ones that it has already installed.
+	// Check the directory here: the engine would assume that missing files are already installed.
 	if _, err := os.Stat(job.Dir); err != nil {
 		return "", fmt.Errorf("%w: the directory with the restored data is missing or inaccessible: %w", model.ErrInvalid, err)
 	}

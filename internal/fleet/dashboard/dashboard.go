@@ -1,6 +1,6 @@
 // Package dashboard serves the api-server's web pages. The browser follows the fleet through the
-// api-server's read API; this package adds the static files and the content of a cluster's page,
-// which package render words as it does for `ferryman status`.
+// api-server's read API. This package adds the static files and the content of each cluster's page,
+// whose texts come from package render and so match `ferryman status`.
 package dashboard
 
 import (
@@ -27,7 +27,6 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'; trusted-types 'none'"
 
-// maxEvents is the number of events on a cluster's page.
 const maxEvents = 200
 
 // New returns the handler for all paths below fleet.PathDashboard.

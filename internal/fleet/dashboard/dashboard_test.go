@@ -106,7 +106,7 @@ func TestAssetSizeBudget(t *testing.T) {
 	}
 }
 
-func TestPageWithoutAReadableReport(t *testing.T) {
+func TestPageShowsEventsWithoutAReadableReport(t *testing.T) {
 	t.Parallel()
 	for _, raw := range []string{"", `{"state": 1}`} {
 		page, ok := clusterPage(reports{"orders": raw}, "orders")

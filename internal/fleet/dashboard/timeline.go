@@ -99,8 +99,8 @@ func timelines(s model.State, events []model.Event) []Timeline {
 		}
 	}
 	if n := len(all); n > 0 && s.Failover == nil && s.Switchover == nil {
-		// A failover is removed from the state once it has chosen a node, before that node is
-		// promoted.
+		// Nothing is in progress, so close the last timeline, unless it is a failover that has
+		// chosen a node: the state drops a failover at that point, before the node is promoted.
 		if last := &all[n-1]; last.To == "" || last.Kind == kindSwitchover {
 			last.end(last.Steps[len(last.Steps)-1].Time, unfinished)
 		}
@@ -134,7 +134,7 @@ const codeFencedOrCancelled model.EventCode = "failover-fenced-or-cancelled"
 
 func (t *Timeline) open() bool { return t != nil && t.Ended.IsZero() }
 
-// end closes an open timeline. Data loss remains its outcome.
+// end closes an open timeline with outcome, but never overwrites an outcome of data loss.
 func (t *Timeline) end(at time.Time, outcome render.Cell) {
 	if !t.open() {
 		return
@@ -170,8 +170,8 @@ func (t *Timeline) add(e model.Event) {
 	}
 }
 
-// addOutage begins a failover's timeline with the outage that precedes the failure's detection, and
-// ends it with the return of writes if that was much later than the promotion.
+// addOutage extends a failover's timeline back to the start of the outage, which precedes the
+// failure's detection. If writes returned well after the promotion, it extends the end too.
 func (t *Timeline) addOutage(outages []fleet.Outage) {
 	if t.Kind != kindFailover {
 		return

@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the generated type declarations")
 
-// TestTypeDeclarations keeps the types against which the browser code is checked equal to Go's.
+// TestTypeDeclarations checks that the browser code's TypeScript types match the Go types.
 func TestTypeDeclarations(t *testing.T) {
 	t.Parallel()
 	d := declarations{names: map[reflect.Type]string{}, bodies: map[string]string{}}
@@ -40,7 +40,7 @@ func TestTypeDeclarations(t *testing.T) {
 	}
 }
 
-// enumerations are the types for whose every value the browser code needs a case.
+// enumerations are the types for which the browser code must handle every value.
 var enumerations = map[reflect.Type]string{
 	reflect.TypeFor[fleet.Health](): union(fleet.Healths[:]...),
 	reflect.TypeFor[render.UpdateState](): union(render.UpdatePending, render.UpdateRunning, render.UpdateDone,

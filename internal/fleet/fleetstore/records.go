@@ -121,7 +121,7 @@ func scanJSON[T any](s *Store, cluster, prefix, from string) ([]T, error) {
 }
 
 // write puts values in a cluster's bucket, and deletes the oldest events beyond fleet.MaxEvents.
-// The bucket's sequence counts the events, so that those that are kept need not be read.
+// The bucket's sequence number holds the event count, so that counting needs no scan.
 func write(b *bolt.Bucket, values map[string][]byte) error {
 	b.FillPercent = 0.9 // keys are appended in time order
 	events := b.Sequence()

@@ -1,6 +1,6 @@
 // Package fleetstore keeps each cluster's last report, older events and history for the api-server.
-// Writes go to memory and reach the bbolt file at the next Flush, so a slow, full or damaged disk
-// delays no request and loses only what a restart would have to recall.
+// Writes go to memory and reach the bbolt file at the next Flush. A slow, full or damaged disk
+// therefore delays no request; the unwritten data are lost only if the server restarts.
 package fleetstore
 
 import (
@@ -98,12 +98,12 @@ func (s *Store) put(cluster, key string, value []byte) {
 	}
 }
 
-// maxPending is the number of a cluster's values that memory holds.
+// maxPending limits the unwritten values that are kept in memory for each cluster.
 const maxPending = 2000
 
 // scan returns the values whose keys have the prefix and are at least prefix+from, in key order.
 func (s *Store) scan(cluster, prefix, from string) ([][]byte, error) {
-	// Memory comes first: a value that a concurrent Flush removes from it is then in the file.
+	// Read memory before the file, so that a value moved by a concurrent Flush is not missed.
 	found := map[string][]byte{}
 	s.mu.Lock()
 	for key, value := range s.pending[cluster] {
@@ -192,8 +192,8 @@ func (s *Store) update(f func(*bolt.Tx) error) error {
 	})
 }
 
-// unmapPages leaves the pages that bbolt has read to the page cache. Otherwise the resident size of
-// the process would grow towards the size of the file. The transaction keeps the mapping in place.
+// unmapPages drops the pages that bbolt has read from this process's resident memory, which would
+// otherwise grow to the file's size. The open transaction keeps bbolt from remapping meanwhile.
 func unmapPages(tx *bolt.Tx) {
 	// This is only advice, so a failure does not matter.
 	_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, tx.DB().Info().Data, uintptr(tx.Size()),

@@ -89,7 +89,7 @@ func fill(f *os.File, content []byte, mode fs.FileMode, o options) error {
 	if _, err := f.Write(content); err != nil {
 		return err
 	}
-	// The owner comes first, so that the wrong group never has access.
+	// Set the owner before the mode, so that the wrong group never has access.
 	if o.uid != -1 || o.gid != -1 {
 		if err := f.Chown(o.uid, o.gid); err != nil {
 			return err

@@ -56,8 +56,8 @@ func Command(ctx context.Context, o Options, program string, args ...string) *Cm
 	return c
 }
 
-// Tool returns a command that is killed with all its children when ctx is done, and alone when this
-// process dies.
+// Tool returns a command whose whole process group is killed when ctx is done. If this process
+// dies, only the command itself is killed.
 func Tool(ctx context.Context, waitDelay time.Duration, program string, args ...string) *Cmd {
 	return Command(ctx, Options{OnParentDeath: syscall.SIGKILL, Group: true, WaitDelay: waitDelay}, program, args...)
 }

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// nextAddressAfter is how long an address has before the next one is tried too, as in package net.
+// nextAddressAfter is the delay before the next address is dialed in parallel, as in package net.
 const nextAddressAfter = 300 * time.Millisecond
 
-// Dial is net.Dialer.DialContext with Lookup.
+// Dial is like net.Dialer.DialContext, but resolves names with Lookup.
 func Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return std.dial(ctx, network, address, new(net.Dialer).DialContext)
 }
@@ -72,7 +72,7 @@ func (r *resolver) dial(ctx context.Context, network, address string, dial dialF
 	return first.conn, first.err
 }
 
-// Listen is net.Listen for TCP with Lookup. Like net.Listen, it prefers a name's IPv4 address.
+// Listen is like net.Listen for TCP, but resolves names with Lookup. It too prefers IPv4.
 func Listen(ctx context.Context, address string) (net.Listener, error) {
 	if host, port, err := net.SplitHostPort(address); err == nil && isName(host) {
 		ips, err := Lookup(ctx, host)

@@ -45,7 +45,6 @@ func (r *resolver) load(dir string) error {
 	return nil
 }
 
-// save writes the file if an address has changed.
 func (r *resolver) save(dir string) error {
 	r.mu.Lock()
 	unsaved, all := r.unsaved, map[string]record{}

@@ -21,7 +21,7 @@ import (
 const (
 	// grace is how long a query may delay a caller that could use remembered addresses.
 	grace = 100 * time.Millisecond
-	// slowAfter is how long a working resolver takes at most.
+	// slowAfter is the duration from which a query counts as slow.
 	slowAfter = 2 * time.Second
 	// queryTimeout lets a query try every name server and search domain.
 	queryTimeout = time.Minute
@@ -98,8 +98,8 @@ func (r *resolver) get(host string) name {
 
 func (r *resolver) remembered(host string) []netip.Addr { return slices.Clone(r.get(host).Addresses) }
 
-// query starts a query unless one is running. It outlives its caller, who may have less time than
-// the system needs to give up on its first name server, and ends within queryTimeout.
+// query starts a DNS query unless one is running. The query runs for up to queryTimeout, regardless
+// of the caller's deadline, so that the resolver has time to get past a dead name server.
 func (r *resolver) query(host string) name {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -120,8 +120,8 @@ func (r *resolver) query(host string) name {
 	return *n
 }
 
-// finish records the outcome of a query. Even "no such host" leaves the addresses, because it is
-// also the answer of a second name server that lacks the zone.
+// finish records the outcome of a query. Even "no such host" keeps the remembered addresses,
+// because a fallback name server that lacks the zone gives that answer too.
 func (r *resolver) finish(host string, addresses []netip.Addr, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -84,7 +84,7 @@ func namesIn(addresses []string) (hosts []string) {
 	return slices.Compact(hosts)
 }
 
-// describe leaves out the resolver's own errors, whose text differs with each query.
+// describe returns the text of Problem. It omits the resolver's errors, which vary with each query.
 func (r *resolver) describe(hosts []string) string {
 	var missing, failed, slow, unknown []string
 	for _, host := range hosts {

@@ -29,15 +29,15 @@ type File struct {
 	replaced bool      // raw appeared all at once
 }
 
-// Observe records one reading of the file. info is nil if it could not be read. writes must have
-// been obtained after the reading, so that it covers the writes of raw.
+// Observe records one reading of the file. info is nil if the file could not be read. The caller
+// must obtain writes after reading raw, so that it reflects every write that raw contains.
 func (f *File) Observe(raw []byte, info fs.FileInfo, writes dirwatch.State, now time.Time) {
 	another := f.info != nil && info != nil && !os.SameFile(f.info, info)
 	switch {
 	case f.since.IsZero() && info != nil && info.ModTime().Before(now):
 		f.since = info.ModTime()
 	case f.since.IsZero(), another, !bytes.Equal(raw, f.raw):
-		// Without events, another file suggests a switched link or a rename on another host.
+		// A new inode without inotify events suggests a symlink swap or a rename on another host.
 		f.since, f.replaced = now, another && writes == dirwatch.Unknown
 	case f.writes == dirwatch.Open && writes != dirwatch.Open:
 		f.since = now // the last write may have followed this reading

@@ -116,7 +116,6 @@ func unquote(raw []byte) (value string, size int) {
 	return string(raw[1:]), len(raw)
 }
 
-// quote returns s as a JSON string.
 func quote(s string, escapeHTML bool) string {
 	var out strings.Builder
 	e := json.NewEncoder(&out)

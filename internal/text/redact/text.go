@@ -1,6 +1,6 @@
-// Package redact removes secrets from what leaves an agent or the API server: reports, logs and
-// support bundles. It recognizes a secret by its form or by the name that precedes it. Every
-// function leaves its own result unchanged, so data may pass through several of them.
+// Package redact removes secrets from the reports, logs and support bundles that leave an agent or
+// the API server. It recognizes a secret by its form or by the name that precedes it. Every
+// function is idempotent, so data may be redacted more than once.
 package redact
 
 import (
@@ -74,8 +74,8 @@ var (
 	programName     = regexp.MustCompile(`^[\w./-]+$`)
 )
 
-// parameter returns what may be shown of a database parameter's value. Of a shell command that is
-// only the program, because no pattern finds every secret among the arguments.
+// parameter returns the part of a database parameter's value that may be shown. For a shell command
+// that is only the program, because no pattern finds every secret among the arguments.
 func parameter(name, value string) string {
 	switch {
 	case value == "":

@@ -74,7 +74,7 @@ func describeRange(r model.RestoreRange) string {
 // restoreShownFor is how long status keeps showing a restore that failed.
 const restoreShownFor = time.Hour
 
-// backupProblems returns the rows that backups add to the section on attention.
+// backupProblems returns the rows of the Attention section that concern backups.
 func (r report) backupProblems() (rows [][]text) {
 	for _, second := range []bool{false, true} {
 		for _, problem := range cmp.Or(r.BackupStatusOf(second), &model.BackupStatus{}).Problems {

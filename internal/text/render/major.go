@@ -9,8 +9,8 @@ import (
 	"ferryman/model"
 )
 
-// This file has the progress of a major upgrade and the state of its reserve. major_findings.go has
-// what an operator reads before deciding.
+// This file renders the progress of a major upgrade and the state of its reserve, the replica that
+// stays on the old version. major_findings.go renders the rehearsal's results and the undo preview.
 
 // AwaitsApproval reports whether a major upgrade has been rehearsed and needs `ferryman rollout
 // continue`.
@@ -87,7 +87,7 @@ func (r report) maxDowntime() time.Duration {
 	return r.State.MaxMajorDowntime().Std().Round(time.Second)
 }
 
-// heldNodes names the nodes whose databases the major upgrade holds.
+// heldNodes lists the nodes whose databases only the major upgrade may operate on.
 func (r report) heldNodes() string {
 	var names []string
 	for _, m := range r.members() {
@@ -98,7 +98,7 @@ func (r report) heldNodes() string {
 	return strings.Join(names, ", ")
 }
 
-// major prints the phase of a major upgrade, and reminds of its reserve.
+// major prints the phase of a major upgrade, and a reminder if it still has a reserve.
 func (r report) major(p *page) {
 	if phase := r.majorPhase(); phase.s != "" {
 		p.line(text{"Upgrade ", dim}, text{s: majorChange(r.State.Major) + ", "}, phase)
@@ -159,8 +159,8 @@ func (r report) majorProblems() (rows [][]text) {
 	return rows
 }
 
-// since returns a suffix with the time since which a rollback would be incomplete. The leader may
-// not have recorded that yet.
+// since returns " since TIME (AGE)" for the moment when the reserve first missed a change, or "" if
+// the leader has not recorded that time yet.
 func (r report) since(w *model.WayBack) string {
 	if w.Since.IsZero() {
 		return ""
@@ -194,7 +194,7 @@ func MajorNodeState(s model.State, id model.NodeID) string {
 	return "being converted to " + goal(m.To)
 }
 
-// databaseState is serviceState for a database that a major upgrade may hold.
+// databaseState is like serviceState, but shows the database's part in a major upgrade, if any.
 func (r report) databaseState(id model.NodeID, v model.NodeView, s model.ServiceStatus) text {
 	if state := MajorNodeState(r.State, id); state != "" {
 		return text{state, amber}

@@ -71,8 +71,8 @@ func (r report) findings(p *page) {
 	p.table("  ", nil, rows)
 }
 
-// collectFindings returns the distinct findings of one kind. A finding names its nodes if located
-// is set or the primary did not report it.
+// collectFindings returns the distinct findings of one kind. It prefixes a finding with the nodes
+// that reported it, if located is set or the primary is not among them.
 func (r report) collectFindings(kind func(model.MajorFindings) []string, located bool) (lines []string) {
 	m, nodes := r.State.Major, map[string][]string{}
 	for _, member := range r.members() {

@@ -78,7 +78,7 @@ func (r report) node(m model.Member) [][]text {
 		} else if v.Reachable {
 			behind.s = lag(in, stream.Behind)
 		}
-		if reserve { // its WAL is not the primary's
+		if reserve { // a reserve's LSNs are not comparable with the primary's
 			in.Running, in.Position, in.Detail = false, 0, nil
 		}
 		rows = append(rows, []text{name, role, {s: timeline(in)}, {s: position(in)}, behind,

@@ -57,7 +57,7 @@ func TestStatusSaysWhenAProtectionIsOff(t *testing.T) {
 	}
 }
 
-func TestPlanThatOnlyWaits(t *testing.T) {
+func TestPlanWithOnlyWaitsSaysThatNothingCanRun(t *testing.T) {
 	t.Parallel()
 	r := healthy()
 	r.Decision = model.Decision{Waits: []model.Wait{{Code: "flapping", Reason: "n1 keeps crashing"}}}

@@ -21,7 +21,7 @@ type Overview struct {
 	Rollout *RolloutProgress `json:"rollout,omitempty"`
 	// Major is an unfinished major upgrade, or a recent rehearsal.
 	Major *MajorProgress `json:"major,omitempty"`
-	// Nodes are the table of nodes and those that add to it.
+	// Nodes holds the table of nodes, followed by the tables with further details.
 	Nodes []Table `json:"nodes,omitempty"`
 	// Running, Waits and Attention are the rows of the sections of Status.
 	Running   [][]Cell `json:"running,omitempty"`
@@ -134,6 +134,6 @@ func eventText(e model.Event) string {
 	return e.Text
 }
 
-// Attention returns the rows that Status prints under that heading: a subject, whose tone is the
-// urgency, and a message.
+// Attention returns the rows of the Attention section of Status. Each has a subject, whose tone
+// shows the urgency, and a message.
 func Attention(rep model.Report) [][]Cell { return collectRows(report{rep}.attention) }

@@ -178,8 +178,8 @@ func updateState(part model.PartProgress) UpdateState {
 	return UpdateRunning
 }
 
-// finishedState says whether a finished update was a rollback. If the version does not change, only
-// a node's second update can be recognized as one before the rollback is complete.
+// finishedState returns UpdateDone or UpdateRolledBack for a finished update. During a rollback, an
+// update counts as rolled back if it is the node's second (again) or has another version.
 func finishedState(part model.PartProgress, c model.Carried, again bool) UpdateState {
 	if part.Status == model.PartReverted ||
 		part.Status == model.PartReverting && (again || c.Version != part.To.Target.Version) {

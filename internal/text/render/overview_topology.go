@@ -240,7 +240,8 @@ func (r report) absent(id model.NodeID) bool {
 	return absent
 }
 
-// activity names the planned change of a service. A failed node has none, so it is shown as failed.
+// activity names the planned change of a service. It returns "" for a failed node, so that the
+// failure is shown instead.
 func (r report) activity(id model.NodeID, slot string) string {
 	if r.absent(id) {
 		return ""

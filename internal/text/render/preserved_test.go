@@ -8,7 +8,7 @@ import (
 	"ferryman/model"
 )
 
-func TestPreservedFilesOfAGroupHoldNoLostWrites(t *testing.T) {
+func TestNoLostWritesWarningForPreservedFilesOfANodeGroup(t *testing.T) {
 	t.Parallel()
 	r := aside()
 	r.State.Topology = &model.Topology{}

@@ -59,7 +59,6 @@ func (r report) ago(t time.Time) string {
 	return age(r.Time.Sub(t))
 }
 
-// until returns the time from the report to t.
 func (r report) until(t time.Time) string { return age(t.Sub(r.Time)) }
 
 // age formats a duration coarsely: 4s, 12m, 3h20m, 5d.

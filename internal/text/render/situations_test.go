@@ -142,7 +142,7 @@ func departed() model.Report {
 	return r
 }
 
-// waiting is all at once: paused, a dead node, one in maintenance, a switchover.
+// waiting combines a pause, a dead node, a node in maintenance and a switchover.
 func waiting() model.Report {
 	r := midRollout()
 	r.State.Paused = &model.Hold{By: "kim", Reason: "backup runs", At: before(5 * time.Minute), Until: now.Add(55 * time.Minute)}

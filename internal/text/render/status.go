@@ -119,7 +119,8 @@ func (r report) replicationMode() string {
 	view := r.View.Nodes[s.Primary.Node]
 	svc, _ := view.Status.Service(s.Primary.Slot)
 	in := svc.Instance
-	// An operator can override the setting, and the state is not updated during a pause.
+	// Trust the primary's own report: an operator may have turned synchronous replication off, and
+	// the replicated state is not updated during a pause.
 	turnedOff := view.Reachable && in.Writable && in.Unobservable == "" && in.SyncReplicas == 0
 	switch n := s.Primary.SyncReplicas; {
 	case turnedOff && s.Accepted.Document.Database.Guarantees() > 0:

@@ -102,7 +102,7 @@ func AwaitSettled(
 	}
 }
 
-// PausePending describes the activity that may still modify a database.
+// PausePending describes the steps and nodes that keep a pause from taking effect, or returns "".
 func PausePending(r model.Report) string {
 	var pending []string
 	for _, st := range r.State.Ledger {

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// defaultConfig is the default path of the agent's configuration.
 const defaultConfig = setup.DefaultConfig
 
 // SocketEnv is the variable that names the control socket for the commands.
@@ -33,7 +32,7 @@ func ConfigFlag(c *cobra.Command, path *string) {
 	c.MarkFlagsMutuallyExclusive("config", "instance")
 }
 
-// instanceFlag selects an instance by its configuration file, from which all else follows.
+// instanceFlag implements --instance by setting path to that instance's configuration file.
 type instanceFlag struct{ path *string }
 
 func (f instanceFlag) Type() string { return "name" }

@@ -24,7 +24,7 @@ type RequestCommand struct {
 	Expires bool                 // the request can expire (--for)
 	Fill    func(*model.Request, []string)
 	Message string
-	// Deferrable is set if the request is accepted during a freeze or a pause, but acts afterwards.
+	// Deferrable is set if a freeze or pause delays the request's effect instead of refusing it.
 	Deferrable bool
 	// DryRun prints what the request would do; nil if the command has no --dry-run.
 	DryRun func(io.Writer, model.Report, string) error
@@ -72,7 +72,7 @@ func (w RequestCommand) Command() *cobra.Command {
 	return c
 }
 
-// Outcome says what the accepted request does. A freeze or a pause defers the work of a rollout.
+// Outcome describes the effect of the accepted request, including any delay by a freeze or pause.
 func (w RequestCommand) Outcome(ctx context.Context, client *rpc.ControlClient) string {
 	if !w.Deferrable {
 		return w.Message

@@ -23,13 +23,13 @@ func (r *Rerun) AddFlags(c *cobra.Command, done string) {
 // Asked reports whether either flag was given.
 func (r *Rerun) Asked() bool { return r.Check || r.ifNeeded }
 
-// Done ends a command that has nothing to do.
+// Done prints that the command has nothing to do, and returns nil.
 func (*Rerun) Done(c *cobra.Command, format string, args ...any) error {
 	Say(c, format+"; no changes made", args...)
 	return nil
 }
 
-// Pending ends a check that found something to do.
+// Pending prints the change that --check has found necessary, and returns ExitPending.
 func (*Rerun) Pending(c *cobra.Command, format string, args ...any) error {
 	fmt.Fprintf(c.OutOrStdout(), "would "+format+"\n", args...)
 	return Exit(ExitPending, nil)

@@ -96,7 +96,7 @@ telemetry: {listen: "%[6]s"}
 	files := unpack(t, out.Bytes())
 	for name, content := range files {
 		for what, secret := range secrets {
-			// The part before the first quote is the same in every encoding.
+			// JSON escapes quotes, so search only for the part of the secret before the first one.
 			if plain, _, _ := strings.Cut(secret, `"`); strings.Contains(content, plain) {
 				t.Errorf("%s shows the %s:\n%s", name, what, content)
 			}
@@ -118,7 +118,7 @@ telemetry: {listen: "%[6]s"}
 	}
 }
 
-// What keeps an agent from starting keeps nobody from its log.
+// The bundle reports an invalid configuration, and still has the files that do not depend on it.
 func TestBundleWithInvalidConfiguration(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "agent.yaml")
 	if err := os.WriteFile(conf, []byte("node: {nam: n1}\n"), 0o600); err != nil {

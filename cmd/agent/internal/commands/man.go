@@ -43,7 +43,6 @@ func writeMan(w io.Writer, root *cobra.Command) error {
 	return err
 }
 
-// manVerb writes the entries for a command and its subcommands.
 func manVerb(b *strings.Builder, c *cobra.Command) {
 	if !c.IsAvailableCommand() {
 		return

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// patronictlCommands returns hidden commands that answer patronictl's names with Ferryman's. They
-// are not aliases, because the arguments differ.
+// patronictlCommands returns hidden commands that have patronictl's names and only point to the
+// Ferryman equivalent. They are not aliases, because the arguments differ.
 func patronictlCommands() (commands []*cobra.Command) {
 	for name, advice := range map[string]string{
 		"list":        "`ferryman nodes` or `ferryman status`",

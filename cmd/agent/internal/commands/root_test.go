@@ -15,7 +15,7 @@ import (
 	"ferryman/model"
 )
 
-func TestReportsCannotControlTheTerminal(t *testing.T) {
+func TestReportsCannotInjectTerminalEscapes(t *testing.T) {
 	t.Parallel()
 	const evil = "n\x1b]0;title\a\x1b[2J\u009b2J\r\b\x7f\u202e1"
 	r := model.Report{Time: time.Now(), View: model.View{Self: "a",

@@ -154,8 +154,8 @@ func desiredShowCommand() *cobra.Command {
 	return c
 }
 
-// activeDocument returns the accepted desired state in a form that can be published again. The
-// minimal form implies automatic failover, which a document with a generation has to state.
+// activeDocument returns the accepted desired state, ready to be published again. It makes
+// automatic failover explicit, because only the minimal form, which has no generation, implies it.
 func activeDocument(s model.State) model.Document {
 	doc := s.Accepted.Document
 	if s.FailoverMode() == model.FailoverAutomatic {

@@ -110,8 +110,8 @@ func (e *desiredEditor) run() error {
 	return os.Remove(string(draft))
 }
 
-// startingText returns the text to edit. The local file has the comments, but editing an outdated
-// one would undo the changes that were published on another node.
+// startingText returns the text to edit. It prefers the local file, which has the comments, unless
+// that file is outdated: publishing it would undo changes that were made on another node.
 func (e *desiredEditor) startingText() (_ []byte, err error) {
 	if e.onDisk, err = os.ReadFile(e.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -185,7 +185,7 @@ func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, model.Docu
 	return edited, doc, nil
 }
 
-// review is renumber, and also prints the changes.
+// review calls renumber and prints the changes.
 func (e *desiredEditor) review(edited []byte, name string) ([]byte, model.Document, error) {
 	edited, doc, err := e.renumber(edited, name)
 	if err != nil {

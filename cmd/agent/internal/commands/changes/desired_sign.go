@@ -87,7 +87,6 @@ func existingKeyPair(privateFile, publicFile string) (string, error) {
 	return public.ID, nil
 }
 
-// writeNew durably creates a file that must not exist yet.
 func writeNew(path string, content []byte, mode fs.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if errors.Is(err, fs.ErrExist) {

@@ -33,7 +33,8 @@ import (
 const (
 	// relocationTime is how long the cluster expects a relocating node to be away.
 	relocationTime = 10 * time.Minute
-	// announcementTime is the wait for a switchover that another host was just about to request.
+	// announcementTime is how long a host waits after entering maintenance, so that it notices a
+	// switchover that another host was about to request.
 	announcementTime = time.Second
 )
 
@@ -153,8 +154,8 @@ func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 	return needed, err
 }
 
-// takeTurn returns once the node is a replica, and the only one in maintenance. Each host first
-// announces itself and then looks for the others, so two cannot both go ahead.
+// takeTurn waits until this node is a replica and the only node in maintenance. Each host enters
+// maintenance first and only then checks the others, so two hosts cannot both proceed.
 func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 	c := r.cmd
 	for aborted := 0; ; {
@@ -170,7 +171,7 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 		}
 		self, _ := report.State.Member(r.node)
 		if _, none := switchover.Candidate(report, nil); report.State.Primary.Node == self.ID && (none == nil || !r.force) {
-			// The candidate may begin its own relocation at the same moment.
+			// Retry a failed switchover: the candidate may have just begun its own relocation.
 			if err := switchover.Run(c, &r.Console, nil, r.yes, false); err != nil {
 				if aborted++; aborted >= len(report.State.Members) || errors.Is(err, cli.ErrDeclined) || c.Context().Err() != nil {
 					return err
@@ -201,8 +202,8 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 	}
 }
 
-// isOnlyChange reports whether the primary is staying, and no other node is in maintenance or
-// leaving.
+// isOnlyChange reports whether no change of primary is under way, and no node but self is in
+// maintenance or leaving.
 func isOnlyChange(s model.State, self model.NodeID) bool {
 	for id, m := range s.Members {
 		if id != self && m.Want != model.WantActive {
@@ -212,7 +213,7 @@ func isOnlyChange(s model.State, self model.NodeID) bool {
 	return s.Switchover == nil && s.Failover == nil
 }
 
-// checkRelocation returns an error if the named node must not be stopped, however long it waits.
+// checkRelocation returns an error if stopping the node is unsafe and waiting would not help.
 func checkRelocation(r model.Report, node string, force bool) error {
 	s := r.State
 	self, _ := s.Member(node)

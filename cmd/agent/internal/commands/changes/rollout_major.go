@@ -72,7 +72,8 @@ func (u *rolloutUndo) run(c *cobra.Command, client *rpc.ControlClient) error {
 	})
 }
 
-// isMajorLast reports whether a major upgrade keeps a reserve and no later rollout can be undone.
+// isMajorLast reports whether a major upgrade is the latest change that can be undone: it still has
+// its reserve (the replica on the old version), and no later rollout can be undone.
 func isMajorLast(s model.State) bool {
 	m := s.Major
 	if m == nil || !m.IsReserve(m.Reserve) {
@@ -150,8 +151,8 @@ func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, bef
 	return nil
 }
 
-// endOfUndo reports whether the undo that was requested in state before has ended, with an error if
-// the cluster has stayed on the new version.
+// endOfUndo reports whether the requested undo has finished, given the upgrade's state before the
+// request and now. It returns an error if the cluster has stayed on the new version.
 func endOfUndo(before, now *model.MajorUpgrade) (bool, error) {
 	switch {
 	case now.ID != before.ID:
@@ -173,7 +174,6 @@ func checkUndone(m *model.MajorUpgrade) error {
 		m.To.Target.Version, m.Reason)
 }
 
-// progressLog prints each line of progress once.
 type progressLog struct {
 	cmd     *cobra.Command
 	printed []string

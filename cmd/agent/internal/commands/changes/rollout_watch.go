@@ -26,19 +26,19 @@ type watchedRollout struct {
 	began      time.Time // the time of the first report
 	// invalid, if set, returns why the api-server cannot serve the generation, or nil.
 	invalid func(generation uint64) error
-	// expected is the file that --file names. published, if set, describes the source's file.
+	// expected describes the file named by --file. published, if set, describes the source's file.
 	expected  fleet.Desired
 	published func() fleet.Desired
-	// settled is when a file that was published just before the watch has reached the report. Until
-	// then, a rejection is not taken as the result, nor is an earlier rollout with the same
-	// generation.
+	// settled is the time by which the report reflects a file published just before the watch
+	// began. Until then, a rejection or a rollout with the watched generation may belong to an
+	// earlier file, and is not taken as the result.
 	settled time.Time
 	awaited bool // the cluster has been seen with an older generation
 	started bool // the generation's rollout has been seen
-	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
+	// restoring is set once a pending backups.bootstrap is seen, and cleared when writes work.
 	restoring bool
-	// unapproved is set if the last report had a major upgrade that needs approval, and undoing
-	// once one has been seen being undone.
+	// unapproved is set if the last report showed a major upgrade awaiting approval. undoing is set
+	// once a report has shown the upgrade being undone.
 	unapproved, undoing bool
 }
 
@@ -57,7 +57,7 @@ func (w *watchedRollout) notStarted(r model.Report) (bool, error) {
 	if w.began.IsZero() {
 		w.began = r.Time
 	}
-	// A generation that is accepted during the watch cannot be an earlier one with the same number.
+	// Once an older generation has been seen, the watched number cannot be from an earlier file.
 	w.awaited = w.awaited || accepted < w.generation
 	switch refused := render.Refused(s); {
 	case w.generation == 0 || w.started:
@@ -81,8 +81,8 @@ func (w *watchedRollout) notStarted(r model.Report) (bool, error) {
 		return true, w.invalid(w.generation)
 	case refused == nil:
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
-		// An unparsable document has no generation, and the source has been polled since the watch
-		// began.
+		// The source has answered since the watch began, but without a generation. The rejected
+		// file is therefore current and unparsable.
 		return true, cli.Exitf(cli.ExitRefused,
 			"desired state generation %d was not found, and the newest desired state was rejected: %s",
 			w.generation, refused.Reason)
@@ -192,14 +192,14 @@ func rolloutResult(r model.Rollout) error {
 		r.Generation, strings.Join(bad, "; "))
 }
 
-// watchMajor reports whether a major upgrade, instead of the rollout's parts, decides the watch.
-// The watch then ends if err is set, and otherwise goes on.
+// watchMajor reports whether a major upgrade, rather than the rollout's status, determines the
+// watch's result. In that case the watch ends if err is set, and otherwise continues.
 func (w *watchedRollout) watchMajor(r model.Report) (decides bool, err error) {
 	s, m := r.State, r.State.Major
 	if s.Rollout == nil || w.generation > 0 && s.Rollout.Generation != w.generation {
 		return false, nil
 	}
-	// The first report may be older than an approval that was given just before the watch.
+	// Require two unapproved reports in a row: the first may predate a recent approval.
 	again := w.unapproved
 	switch w.unapproved = render.AwaitsApproval(s) && !s.Stale(); {
 	case w.unapproved && again:
@@ -215,7 +215,7 @@ func (w *watchedRollout) watchMajor(r model.Report) (decides bool, err error) {
 	return false, nil
 }
 
-// describeFile returns what the content of a desired-state file is, or why it is invalid.
+// describeFile returns the generation and digest of a desired state file, or its parse error.
 func describeFile(raw []byte, name string) fleet.Desired {
 	doc, err := source.Read(raw, name)
 	if err != nil {
@@ -259,9 +259,9 @@ func (w *watchedRollout) localFile(configPath string) fleet.Desired {
 	return fleet.Desired{}
 }
 
-// checkContent compares the accepted desired state, which has the watched generation or a later
-// one, with the published file. The number alone proves nothing, because a file may reuse it. It
-// reports whether the answer has to wait.
+// checkContent checks that the cluster has accepted the published file's content. Reaching the
+// watched generation does not prove that, because a file may reuse a generation number. undecided
+// means that a later report is needed.
 func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error) {
 	accepted, file := cmp.Or(r.State.Accepted, &model.Accepted{}), w.expected
 	if file.Digest == "" && w.published != nil {
@@ -297,6 +297,7 @@ func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error
 		// Without the file, rely on the leader's rejection. An unparsable file has no generation.
 		return rejected("generation %d was rejected: %s", w.generation, refused.Reason)
 	}
-	// The cluster has numbered its desired states itself so far, and has yet to accept this one.
+	// The cluster has numbered its earlier desired states itself, so the file's generation is not a
+	// reused one. Wait until the cluster accepts the file.
 	return file.Generation > 0, nil
 }

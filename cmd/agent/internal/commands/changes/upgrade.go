@@ -170,8 +170,8 @@ func (u *upgrader) findPackage(version string, running model.Release) (*model.Pa
 	return &found, err
 }
 
-// declareInstalled rolls the installed package out, so that a rollback has a target. It reports
-// whether that package differs from the wanted one.
+// declareInstalled first rolls out the package version that is already installed, so that a failed
+// upgrade has a version to roll back to. It reports whether that version differs from wanted.
 func (u *upgrader) declareInstalled(label string, wanted model.Package) (bool, error) {
 	installed, err := release.HostPackages().Installed(u.cmd.Context(), wanted.Name)
 	if err != nil || installed == wanted {
@@ -185,7 +185,7 @@ func (u *upgrader) declareInstalled(label string, wanted model.Package) (bool, e
 		return true, fmt.Errorf("%w: no version is set, so a failed upgrade could not be rolled back; first publish "+
 			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", model.ErrRefused, first, installed.Name, installed.Version)
 	}
-	// Nothing is restarted for an upgrade that would then be refused.
+	// Dry-run the real upgrade first, so that nothing restarts if it would be refused.
 	dry := u.dry
 	u.dry = true
 	err = u.rollOut(label, model.Release{Package: &wanted}, false)

@@ -25,7 +25,8 @@ func majorOf(version string) int {
 // repositories.
 var versionedPackage = regexp.MustCompile(`^(postgresql-?)\d+(-server)?$`)
 
-// packageFor returns the package that has the given version, if name has another major version.
+// packageFor returns the package name for version, such as postgresql-17 for postgresql-15 and
+// 17.2. A name without a major version is returned unchanged.
 func packageFor(name, version string) string {
 	m := versionedPackage.FindStringSubmatch(name)
 	major := majorOf(version + ".") // for a bare "17", the error then lists the right versions

@@ -42,8 +42,8 @@ func eventsCommand() *cobra.Command {
 	return c
 }
 
-// abbreviate replaces a long reason with "see above" only if the preceding event has the same one.
-// A reference to an event further back could be mistaken for one to a nearer event.
+// abbreviate replaces a long reason with "see above" only if the preceding event has the same
+// reason. Otherwise readers could not tell which earlier event is meant.
 func abbreviate(events []model.Event) []model.Event {
 	out := make([]model.Event, len(events))
 	for i := range events {

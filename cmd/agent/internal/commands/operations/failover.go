@@ -110,8 +110,8 @@ func checkFailoverAllowed(r model.Report, req model.Request) error {
 	asked := slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
 		return w.Rule == model.RulePrimary && w.Code == "flapping"
 	})
-	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older
-	// leaders would not do.
+	// With --primary-is-dead, allow a failover from a primary that hangs, rejects writes or cannot
+	// be queried. That needs FormatOperations, because older leaders would not fence it first.
 	in, killable := svc.Instance, s.Format >= model.FormatOperations
 	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
 	if r.View.Nodes[primary.ID].Reachable && in.Writable && !broken && (req.Dead || req.Node != "" || !asked) {

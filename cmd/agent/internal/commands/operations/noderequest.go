@@ -73,7 +73,7 @@ func checkNodeRequest(r model.Report, request model.Request) (model.Member, erro
 	return m, err
 }
 
-// wait prints the node's events after seen until its request has finished.
+// wait prints the node's events with a Seq above seen, until the request has finished.
 func (n *nodeRequest) wait(
 	c *cobra.Command, client *rpc.ControlClient, m model.Member, seen uint64,
 ) error {

@@ -49,7 +49,8 @@ func (n *nodeRequest) restartAll(c *cobra.Command) error {
 		return cli.Usage("--cancel needs a node; `ferryman rollout abort` stops a rolling restart")
 	}
 	return n.With(c, func(client *rpc.ControlClient) error {
-		// It would begin, with a switchover, when the pause ends. The request reports any error.
+		// Refuse during a pause, or the restart and its switchover would begin on resume. An error
+		// from Report is ignored, because Submit would return it too.
 		if r, err := n.Report(c, client); err == nil && r.State.Unmanaged != nil {
 			return fmt.Errorf("%w: Ferryman is paused; run `ferryman resume` first", model.ErrRefused)
 		}

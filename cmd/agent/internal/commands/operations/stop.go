@@ -53,7 +53,7 @@ agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 // stopWarning returns a warning if the cluster has no quorum without the local agent.
 func stopWarning(c *cobra.Command, k cli.Console) (warning string) {
 	k.Timeout = min(k.Timeout, 3*time.Second)
-	// If the agent is unreachable, the stop itself reports that.
+	// Ignore the error: if the agent is unreachable, the stop request fails and says so.
 	_ = k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 		local, err := client.Local(ctx)
 		if err != nil {

@@ -32,7 +32,6 @@ type backupList struct {
 	Listed  time.Time `json:"listed,omitzero"`
 }
 
-// secondFlag adds the flag that chooses the repository.
 func secondFlag(c *cobra.Command, second *bool) {
 	c.Flags().BoolVar(second, "second", false, "use the second repository (backups.second)")
 }

@@ -93,7 +93,6 @@ entry.`,
 	return c
 }
 
-// operatorName returns the name of the operator.
 func operatorName() string {
 	if u, err := user.Current(); err == nil {
 		return u.Username
@@ -168,7 +167,6 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 	return t.Flush()
 }
 
-// dataLossWarning is the warning shown before the confirmation.
 const dataLossWarning = `
 You may lose changes to the cluster state after that entry (members, desired state, primary),
 and writes that reached only the other hosts. Nodes revoked after it must be revoked again.

@@ -174,7 +174,7 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, b
 	if request.Restore, err = r.target(backups.Catalog); err != nil {
 		return err
 	}
-	// This also refuses what an older agent would drop from the request.
+	// Apply the request locally. This also rejects target fields that an older agent would ignore.
 	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &request}); err != nil {
 		return err
 	}

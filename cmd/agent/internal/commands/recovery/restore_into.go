@@ -84,8 +84,8 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	return nil
 }
 
-// searchHere completes the preview of a target that NeedsSearch, if this process can read the
-// repository. It fails if the restore would.
+// searchHere completes the preview by searching the WAL archive for the target, if this process can
+// read the repository. It returns an error if the restore would fail.
 func (r *restorer) searchHere(c *cobra.Command, client *rpc.ControlClient, preview *plan.RestorePreview) error {
 	cfg, err := cli.LoadConfig(r.ConfigFile)
 	var db config.Database
@@ -149,7 +149,6 @@ func (r *restorer) openCopier(
 	return copier, catalog, nil
 }
 
-// readRepository reads the value of --repository.
 func readRepository(value string) (model.Repository, error) {
 	text, name := []byte(value), "--repository"
 	if !strings.HasPrefix(strings.TrimSpace(value), "{") {
@@ -182,8 +181,8 @@ func (r *restorer) awaitArchive(c *cobra.Command, client *rpc.ControlClient, db 
 	}
 }
 
-// copyError adapts a Copier's advice to the repository, and keeps its error from being taken for
-// one of the connection to the agent.
+// copyError adapts the advice in a Copier's error to the chosen repository. It adds an exit status,
+// so that the error is not explained as a failure to reach the agent.
 func (r *restorer) copyError(err error) error {
 	code := cli.ExitCode(err)
 	if r.repository != "" {
@@ -217,7 +216,7 @@ func printCatalog(c *cobra.Command, catalog model.Catalog) {
 	}
 }
 
-// isArchived reports whether the catalog is known to reach a time.
+// isArchived reports whether t is a time that the catalog's newest range has already reached.
 func isArchived(catalog model.Catalog, t model.RestoreTarget) bool {
 	n := len(catalog.Ranges)
 	return n > 0 && !t.Time.IsZero() && !t.Time.After(catalog.Ranges[n-1].To)

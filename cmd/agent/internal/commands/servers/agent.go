@@ -68,8 +68,9 @@ func agentCommand(version string) *cobra.Command {
 				_ = systemd.Ready()
 				_ = systemd.Say(err.Error())
 				if agent.IsRelease(cfg) && !errors.Is(err, agent.ErrCopy) { // an older one might join
-					// An upgraded binary alone must not decide that this node stays down.
-					// The installed agent starts next and checks again.
+					// This binary comes from an upgrade and may be at fault, so it must not keep
+					// the node down. Exit with 0: systemd then starts the host's installed agent,
+					// which checks again.
 					fmt.Fprintln(c.ErrOrStderr(), "ferryman:", err)
 					return nil
 				}

@@ -8,7 +8,7 @@ import (
 	"ferryman/agent/config"
 )
 
-func TestSingleClusterServerKeepsItsStateWhereItCanWrite(t *testing.T) {
+func TestSingleClusterServerChoosesAWritableStateDirectory(t *testing.T) {
 	t.Parallel()
 	used, absent := t.TempDir(), filepath.Join(t.TempDir(), "absent")
 	if err := os.WriteFile(filepath.Join(used, "api-server.state.json"), nil, 0o600); err != nil {

@@ -34,7 +34,6 @@ func demoCommand() *cobra.Command {
 	return c
 }
 
-// demoAPIServerCommand is the demo's own api-server process.
 func demoAPIServerCommand() *cobra.Command {
 	return &cobra.Command{Use: "demo-api-server DIR ADDRESS", Hidden: true, Args: cobra.ExactArgs(2),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -42,7 +41,6 @@ func demoAPIServerCommand() *cobra.Command {
 		}}
 }
 
-// demodbCommand is the demo database itself.
 func demodbCommand() *cobra.Command {
 	return &cobra.Command{Use: "demodb", Hidden: true, DisableFlagParsing: true,
 		RunE: func(c *cobra.Command, args []string) error {

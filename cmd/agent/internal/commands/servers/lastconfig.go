@@ -17,10 +17,10 @@ import (
 	"ferryman/model"
 )
 
-// lastConfigDir returns where the agent keeps a copy of the configuration that it loaded from path.
-// The database's unit reads that configuration at every start, and a primary needs its agent, so a
-// mistake that lies dormant until a reboot must not keep either down. The copy's place cannot
-// depend on the configuration's content.
+// lastConfigDir returns the directory for the agent's copy of the last valid configuration from
+// path. The agent and the database's unit fall back on the copy, so that a bad edit that goes
+// unnoticed until a reboot keeps neither down. The directory cannot depend on the configuration's
+// content, which may be invalid.
 func lastConfigDir(path string) string {
 	return filepath.Join(config.InstanceOf(path).StateDir(), "last-config")
 }
@@ -37,9 +37,9 @@ func loadConfigOrLast(dir, path string) (cfg config.Config, invalid, err error) 
 	return cfg, nil, err
 }
 
-// loadConfigInUse is like loadConfigOrLast, but prefers the copy while its agent runs. That agent
-// would lose track of a database that started with another address or directory. During a pause the
-// files apply, because the operator may have moved the data.
+// loadConfigInUse is like loadConfigOrLast, but prefers the copy while the agent that saved it is
+// running: that agent would lose track of a database started with another address or directory.
+// During a pause the files at path apply, because the operator may have moved the data.
 func loadConfigInUse(dir, path string) (cfg config.Config, invalid, err error) {
 	last, ok := loadLastConfig(dir, path)
 	if ok && agent.IsRunning(last) && !agent.WasPaused(last) {
@@ -81,8 +81,8 @@ func lastConfigPath(dir, path string) string {
 	return filepath.Join(dir, url.PathEscape(path), filepath.Base(path))
 }
 
-// updateLastConfig saves the files from which cfg was loaded, or else removes the outdated copy.
-// Only the packaged units, which run the database under systemd, own dir.
+// updateLastConfig saves a copy of the files from which cfg was loaded. If that fails, or systemd
+// does not run the database, it removes the outdated copy. Only the packaged units own dir.
 func updateLastConfig(dir, path string, cfg config.Config) (err error) {
 	if cfg.Supervisor() == config.SupervisorSystemd {
 		if err = saveLastConfig(dir, path); err == nil {

@@ -245,8 +245,8 @@ func readCertificate(dir string) (certificate, error) {
 	return cert, nil
 }
 
-// ownCertificate returns the certificate in dir, if there is one. It is an error if that is for
-// another node or cannot be read: a directory that this user may not enter is not an empty one.
+// ownCertificate returns the certificate in dir, if there is one. A certificate for another node is
+// an error. So is an unreadable directory, which must not be mistaken for an empty one.
 func ownCertificate(dir, node string) (cert certificate, exists bool, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "node.crt")); errors.Is(err, fs.ErrNotExist) {
 		return cert, false, nil

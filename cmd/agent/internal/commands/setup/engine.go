@@ -23,7 +23,6 @@ func engineCommand() *cobra.Command {
 	return cli.Parent("engine", "Test a custom engine", engineCheckCommand())
 }
 
-// check holds the options of `engine check`.
 type check struct {
 	engine, client, program, home, match string
 	volatile                             bool

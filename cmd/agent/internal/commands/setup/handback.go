@@ -119,8 +119,8 @@ func planHandBack(c *cobra.Command, path string) (*setup.HandBack, error) {
 	return b, nil
 }
 
-// refuseDuringMajor applies checkNoMajorUpgrade to the local agent's state. pauseForGood deals with
-// an agent that does not respond.
+// refuseDuringMajor applies checkNoMajorUpgrade to the local agent's state. It ignores an
+// unreachable agent, which pauseForGood handles later.
 func refuseDuringMajor(c *cobra.Command, k cli.Console) error {
 	var local rpc.LocalReport
 	_ = k.Call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
@@ -148,9 +148,9 @@ func checkNoMajorUpgrade(s model.State) error {
 	return fmt.Errorf("%w: %s", model.ErrRefused, why)
 }
 
-// pauseForGood returns once no agent will fail over, fence or repair. The first host waits until
-// every node has confirmed a pause, and records that as a freeze, which also forbids a resume. The
-// others find the freeze in their own copy of the state, and so need no quorum.
+// pauseForGood returns once no agent will fail over, fence or repair. The first host to be handed
+// back waits until every node has confirmed a pause, and then commits a freeze, which also forbids
+// a resume. Later hosts find that freeze in their local state, so they need no quorum.
 func pauseForGood(c *cobra.Command, k cli.Console, b *setup.HandBack, force bool) error {
 	err := k.With(c, func(client *rpc.ControlClient) error {
 		ctx, cancel := context.WithTimeout(c.Context(), k.Timeout)
@@ -159,10 +159,10 @@ func pauseForGood(c *cobra.Command, k cli.Console, b *setup.HandBack, force bool
 		if err != nil || isHandingBack(local.State) {
 			return err
 		}
-		if err := checkNoMajorUpgrade(local.State); err != nil { // one may have begun during the question
+		if err := checkNoMajorUpgrade(local.State); err != nil { // one may have begun during the prompt
 			return err
 		}
-		// After the freeze, nothing could repair the primary.
+		// Refuse while writes are down, because after the freeze no agent would repair the primary.
 		if r, err := client.Report(ctx); err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
 			if w := r.AssessWrites(); w.Status == model.WritesUnavailable && w.Code != model.CodeReadOnlyDefault {
 				return fmt.Errorf("%w: writes are unavailable: %s; let Ferryman repair the cluster first",

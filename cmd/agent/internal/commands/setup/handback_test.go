@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-func TestHandBackWaitsForMajorUpgrade(t *testing.T) {
+func TestHandBackIsRefusedDuringMajorUpgrade(t *testing.T) {
 	t.Parallel()
 	members := map[model.NodeID]model.Member{"c": {ID: "c", Name: "n3"}}
 	at := time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)

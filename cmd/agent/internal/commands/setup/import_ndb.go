@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// ndbImportCommand returns `ferryman import ndb`.
 func ndbImportCommand() *cobra.Command {
 	var (
 		i importOutput

@@ -21,7 +21,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// certificateLife is the validity period of new certificates.
 const certificateLife = 365 * 24 * time.Hour
 
 func initCommand() *cobra.Command {

@@ -104,7 +104,6 @@ known to the api-server.`,
 	return c
 }
 
-// maxToken is an upper bound on a token's length in bytes.
 const maxToken = 4 << 10
 
 func readToken(c *cobra.Command, file string) (string, error) {

@@ -174,8 +174,8 @@ func (q *quickStart) isActive(unit string) bool {
 	return err == nil
 }
 
-// isEnrolled reports whether an earlier run has got a certificate. The database is then the
-// agent's, and must be left alone even if it looks unused.
+// isEnrolled reports whether an earlier run has obtained this node's certificate. If so, the agent
+// manages the database, and quickstart must not touch it even if it looks unused.
 func (q *quickStart) isEnrolled() (bool, error) {
 	if quickstart.IsNewInstance(q.ConfigPath) {
 		return false, nil
@@ -204,7 +204,7 @@ func (q *quickStart) isEnrolled() (bool, error) {
 	return true, nil
 }
 
-// inspect completes the request from the host and, for a new node, from the cluster.
+// inspect fills in the request with facts about the host and, for a joining node, the cluster.
 func (q *quickStart) inspect(ctx context.Context) (err error) {
 	if q.Base, err = quickstart.Base(q.ConfigPath); err != nil {
 		return err

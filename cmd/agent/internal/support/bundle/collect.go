@@ -31,7 +31,7 @@ import (
 // Source is the host to collect from.
 type Source struct {
 	Version string
-	// Config has the defaults if ConfigErr says why it is unreadable.
+	// Config holds the defaults if the configuration cannot be read; ConfigErr then says why.
 	Config    config.Config
 	ConfigErr error
 	// Call runs a function with a connection to the local agent.

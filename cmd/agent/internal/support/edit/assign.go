@@ -88,7 +88,7 @@ func (a Assignment) applyTo(node *yaml.Node) error {
 		node = node.Content[i+1]
 	}
 	value.HeadComment, value.FootComment = node.HeadComment, node.FootComment
-	if value.Kind == yaml.ScalarNode || value.Style&yaml.FlowStyle != 0 { // a block cannot carry one
+	if value.Kind == yaml.ScalarNode || value.Style&yaml.FlowStyle != 0 { // a block value cannot have a line comment
 		value.LineComment = node.LineComment
 	}
 	*node = *value

@@ -19,8 +19,8 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// OtherOwner returns the owner of a directory as sudo takes it, or "" if that is this user or
-// unknown.
+// OtherOwner returns the owner of dir in the form that `sudo -u` accepts. It returns "" if the
+// owner is the current user or unknown.
 func OtherOwner(dir string) string {
 	info, err := os.Stat(dir)
 	if err != nil {
@@ -36,7 +36,7 @@ func OtherOwner(dir string) string {
 	return fmt.Sprintf("'#%d'", owner.Uid)
 }
 
-// Engines queries the engine of each service. A custom engine inside an image cannot be run.
+// Engines queries each service's engine. It skips custom engines in an image, which it cannot run.
 func Engines(ctx context.Context, cfg config.Config, root string, out io.Writer) map[string]setup.Engine {
 	all := map[string]setup.Engine{}
 	for _, db := range cfg.All() {
@@ -76,8 +76,8 @@ func CheckOwner(dir string) error {
 	return nil
 }
 
-// FindHolds finds the packages that the installer has held for this instance alone. Only root can
-// write to the package caches.
+// FindHolds returns the packages that the installer has held against upgrades and that no other
+// instance needs, and a function that releases them. The names come from root-owned caches.
 func FindHolds(ctx context.Context, h setup.Host) (held []string, unhold func([]string) error, err error) {
 	names, err := packageCache(h.Instance).Names()
 	if err != nil || len(names) == 0 {

@@ -56,7 +56,6 @@ func Patroni(ctx context.Context, path, dir string, o PatroniOptions) (r Result,
 	return r, err
 }
 
-// maxFileSize is the size limit of a configuration file, in bytes.
 const maxFileSize = 1 << 20
 
 // readOptional reads the file named by an optional flag. It returns nil if path is empty.

@@ -61,7 +61,7 @@ func TestPreviewOfMajorUpgrade(t *testing.T) {
 	}
 }
 
-func TestTheOldMajorVersionNeedsAnUndo(t *testing.T) {
+func TestPreviewRefusesMajorVersionDowngrade(t *testing.T) {
 	t.Parallel()
 	old, next := model.Goal{Target: model.Target{Version: "15.18"}}, model.Goal{Target: model.Target{Version: "17.12"}}
 	for _, tt := range []struct {

@@ -95,9 +95,9 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	}
 }
 
-// ask runs a step of the rollout. A node that has not downloaded the release tarball tests the
-// parameters with its current programs, which may not know a new one. Only objections that also
-// apply to its current parameters are then certain.
+// ask runs one of the rollout's preflight steps. A node that has not downloaded the new release
+// checks the parameters with its old programs, which may not know a new parameter. An objection is
+// then a blocker only if it also applies to the current parameters, and otherwise a doubt.
 func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st model.Step) Verdict {
 	v := Ask(ctx, agent, st, p.after.State.Accepted.Envelope)
 	status := p.after.View.Nodes[st.Node].Status
@@ -119,7 +119,8 @@ func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st model.Step)
 	return v
 }
 
-// whyNotAsked returns why steps has no preflight check for a database on m that will change, or "".
+// whyNotAsked explains why steps lacks a preflight check for a database on m that the rollout will
+// change. It returns "" if no check is missing.
 func whyNotAsked(r model.Report, m model.Member, steps []model.Step, waits []model.Wait) string {
 	node := r.View.Nodes[m.ID]
 	if len(m.Services) > 0 && !node.Reachable {
@@ -181,8 +182,8 @@ func (p *Preview) addVerdict(st model.Step, v Verdict) {
 }
 
 // rolloutPreflights returns the preflight steps and the waits with which the planner would begin to
-// update the databases, once nothing precedes that: no hold, earlier work, agent update or
-// download.
+// update the databases. It simulates a cluster with no pause, freeze or open step, whose agents are
+// updated and whose releases are downloaded.
 func rolloutPreflights(r model.Report) (steps []model.Step, waits []model.Wait) {
 	s, v := r.State, r.View
 	accepted := *s.Accepted

@@ -62,7 +62,7 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	}
 	p.Warnings = append(p.Warnings, majorWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
-	if !major { // which neither restarts the primary in place nor switches over
+	if !major { // a major upgrade neither restarts the primary in place nor switches over
 		p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
 	}
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
@@ -106,7 +106,7 @@ func checkParameters(descriptor engine.Descriptor, from, to model.Database) erro
 	return nil
 }
 
-// quarantineWarnings covers a desired state that still names the version of an undone upgrade.
+// quarantineWarnings warns if db names a quarantined release, as it does after an undone upgrade.
 func quarantineWarnings(s model.State, db model.Database) []string {
 	for _, q := range s.Quarantined {
 		if q.Key == db.Engine+"/"+db.Version {

@@ -89,7 +89,7 @@ func TestPreviewWarnsOfRestartingTheOnlyReplicaInAnotherZone(t *testing.T) {
 	}
 }
 
-func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
+func TestPreviewWarnsOfExistingConflictWithDurability(t *testing.T) {
 	t.Parallel()
 	doc := model.Document{Generation: 1, Nodes: 3, Database: model.Database{
 		Engine: "postgresql", Durability: model.DurabilityPreferred,

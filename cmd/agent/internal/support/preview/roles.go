@@ -57,7 +57,7 @@ func roleEffects(before, after model.State) (lines []string) {
 	return lines
 }
 
-// addsPeers reports whether s asks for services of which clients learn only by a restart.
+// addsPeers reports whether s adds non-client services, which client services must restart to see.
 func addsPeers(s model.State) bool {
 	return slices.ContainsFunc(s.Topology.Roles, func(role model.RoleTraits) bool {
 		return !role.Clients && s.Accepted.Document.Database.Roles[role.Name].Count > len(s.Topology.OfRole(role.Name))

@@ -25,8 +25,8 @@ func NodeFile(configPath string) string {
 	return filepath.Join(config.DropIns(configPath), "node.yaml")
 }
 
-// IsNewInstance reports whether configPath is the missing file of a named instance. The package has
-// only that of the default instance.
+// IsNewInstance reports whether configPath belongs to a named instance and does not exist yet. The
+// package installs a configuration file only for the default instance.
 func IsNewInstance(configPath string) bool {
 	_, err := os.Stat(configPath)
 	return config.InstanceOf(configPath) != "" && errors.Is(err, fs.ErrNotExist)
@@ -152,8 +152,8 @@ func (r Request) desiredFile() string {
 	return cmp.Or(r.Base.Source.File, filepath.Join(filepath.Dir(r.ConfigPath), "desired.yaml"))
 }
 
-// firstDesiredState describes a new cluster. An adopted database keeps failing over only by hand,
-// until its operator has chosen a durability.
+// firstDesiredState returns the desired state for a new cluster. An adopted database gets manual
+// failover, because its operator has yet to choose a durability.
 func (p *planner) firstDesiredState() []byte {
 	mode := model.FailoverAutomatic
 	if p.Nodes < 3 || p.Adopt {

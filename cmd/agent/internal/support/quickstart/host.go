@@ -40,7 +40,7 @@ func (Local) Run(ctx context.Context, name, stdin string, argv ...string) (strin
 		if err != nil {
 			return "", err
 		}
-		// Without a session of its own, the program could type into root's terminal.
+		// Use a new session, or the program could inject input into root's terminal.
 		options = child.Options{User: credential, Session: true}
 		env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + u.HomeDir, "LC_ALL=C"}
 	}

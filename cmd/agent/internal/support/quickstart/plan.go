@@ -26,18 +26,18 @@ import (
 type Request struct {
 	Host Host
 	Out  io.Writer
-	// Program is the ferryman command, and Base the configuration at ConfigPath so far.
+	// Program is the ferryman executable, and Base the existing configuration at ConfigPath.
 	Program, ConfigPath string
 	Base                config.Config
 	Name, Address, Zone string
 	Networks            []string
-	// Port replaces that of node.listen, unless it is zero.
+	// Port replaces the port in node.listen, unless it is zero.
 	Port uint16
 	// Neighbours are the host's other instances.
 	Neighbours []config.Config
 
 	Engine engine.Descriptor
-	// Services is empty for a witness. Content is what the only service holds.
+	// Services is empty for a witness. Content describes the data of a host's only service.
 	Services []engine.Installation
 	Content  engine.Content
 	// Running reports that the service's unit is active.
@@ -72,8 +72,8 @@ type planner struct {
 	changes  []engine.Change
 }
 
-// Plan returns the changes that make the host a node, in order. Only a plan whose invitation has
-// its secrets may be applied; without them, it shows what will be done.
+// Plan returns the changes that make the host a node, in order. If the invitation's secrets have
+// not been fetched yet, the plan is only a preview and must not be applied.
 func Plan(r Request) ([]engine.Change, error) {
 	p := &planner{Request: r}
 	for _, step := range []func() error{
@@ -109,7 +109,7 @@ func indented(content []byte) string {
 	return "\n    " + strings.ReplaceAll(strings.TrimSpace(strings.TrimPrefix(string(content), header)), "\n", "\n    ")
 }
 
-// plainName matches the names from a peer that become part of a path or of a database's rules.
+// plainName validates names received from a peer, which end up in paths and in access rules.
 var plainName = regexp.MustCompile(`^([A-Za-z0-9_][A-Za-z0-9._-]{0,99})?$`)
 
 func (p *planner) checkInvitation() error {
@@ -183,7 +183,7 @@ func (p *planner) addPassword() error {
 	if err != nil {
 		return err
 	}
-	// With roles, each host's password is for its own server only.
+	// Hosts share one password, unless the engine has roles: then each server has its own.
 	in, from, shared := p.Invitation, "", len(p.Engine.Roles) == 0
 	switch {
 	case in != nil && in.HasSecrets && in.Secrets == nil: // they are fetched after the confirmation
@@ -225,7 +225,7 @@ func (p *planner) addBackupSecrets() error {
 	}
 	p.add(func(context.Context) error {
 		for path, content := range files {
-			// A key that is already here may be the only one for some backups.
+			// Never overwrite a different key: it may be the only one that decrypts some backups.
 			if old, err := p.Host.Read(path); err != nil {
 				return err
 			} else if old != nil && !bytes.Equal(bytes.TrimSpace(old), bytes.TrimSpace(content)) {
@@ -379,7 +379,7 @@ func (p *planner) startAgent() error {
 	return nil
 }
 
-// Start returns the last change, which starts the agent. An enrolled host needs no other.
+// Start returns the final change, which starts the agent. A rerun on a member applies only this.
 func (r Request) Start() engine.Change {
 	unit := r.Instance().AgentUnit()
 	return engine.Change{Description: "enable and start " + unit, Apply: func(ctx context.Context) error {

@@ -66,8 +66,8 @@ func (r *reviewer) members() []model.Member {
 	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b model.Member) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// reviewNode repeats what the node reports. A difference can abort a switchover but never stops a
-// failover, after which the new primary may refuse the applications.
+// reviewNode adds the problems and configuration differences that a node reports. A difference can
+// abort a switchover but never stops a failover, so the new primary may then reject applications.
 func (r *reviewer) reviewNode(name string, v model.NodeView) {
 	add := func(topic, format, text string) {
 		risk, remedy := render.PrintableLine(text), "see `ferryman status`"

@@ -66,7 +66,7 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-func TestClusterRepeatsWhatNodesReport(t *testing.T) {
+func TestReviewIncludesProblemsReportedByNodes(t *testing.T) {
 	r := cluster("a", "b", "c")
 	v := r.View.Nodes["n2"]
 	v.Status.Problems = []string{"the disk is read-only"}

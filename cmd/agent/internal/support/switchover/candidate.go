@@ -15,8 +15,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// checkedCandidate is Candidate for an immediate switchover. It passes over nodes that
-// fail their preflight check, unless all do, and refuses a switchover that could only time out.
+// checkedCandidate is like Candidate, for an immediate switchover. It skips nodes that fail their
+// preflight check, unless all do, and refuses a switchover that could only time out.
 func checkedCandidate(ctx context.Context, agent rpc.Preflighter, r model.Report, named []string) (string, error) {
 	best, err := Candidate(r, named)
 	others := r
@@ -40,8 +40,8 @@ func isSwitchoverBlocker(w model.Wait) bool {
 	return w.Rule == model.RulePrimary && w.Code == "blocked"
 }
 
-// checkCandidate runs the preflight step in a switchover's first decision. A switchover that begins
-// with its fence has no such step.
+// checkCandidate runs the preflight step, if any, among the first steps planned for a switchover.
+// There is none if the switchover begins by fencing the primary.
 func checkCandidate(ctx context.Context, agent rpc.Preflighter, first model.Decision) preview.Verdict {
 	for _, st := range first.Steps {
 		switch {
@@ -60,8 +60,8 @@ func checkCandidate(ctx context.Context, agent rpc.Preflighter, first model.Deci
 	return preview.Verdict{}
 }
 
-// rehearseSwitchover returns the first decision of a switchover to the named node, or why the
-// cluster would refuse it, or abort it before asking any database.
+// rehearseSwitchover simulates a switchover to the named node and returns the planner's first
+// decision. It returns an error if the cluster would refuse the switchover or abort it at once.
 func rehearseSwitchover(r model.Report, to string) (model.Decision, error) {
 	request := model.Request{Kind: model.RequestSwitchover, Node: to}
 	begun, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})

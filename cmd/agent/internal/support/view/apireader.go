@@ -60,7 +60,7 @@ type storedReport struct {
 	stale bool
 }
 
-// noCurrentReport is an error that a watch waits out, because the cluster may report at any moment.
+// noCurrentReport is an error that does not end a watch, because a report may arrive at any moment.
 type noCurrentReport struct{ error }
 
 func (e noCurrentReport) Unwrap() error { return e.error }
@@ -122,7 +122,7 @@ func (o *APIReader) show(c *cobra.Command, v *Viewer, p Page) error {
 	return nil
 }
 
-// current is the reporter of a watch, which must not draw conclusions from a stale report.
+// current returns the last report, or an error if it is stale, so that a watch never acts on one.
 func (o *APIReader) current(ctx context.Context) (model.Report, error) {
 	r, err := o.fetch(ctx)
 	switch {
@@ -144,7 +144,7 @@ func (o *APIReader) current(ctx context.Context) (model.Report, error) {
 func (o *APIReader) fetch(ctx context.Context) (r storedReport, err error) {
 	if o.cluster == "" {
 		r.Report, r.age, err = o.client.LastReport(ctx)
-		// That route refuses the viewer token.
+		// That route rejects the viewer token, so try the read API if there is only one cluster.
 		if f := new(fleet.Fleet); errors.Is(err, source.ErrUnauthorized) &&
 			o.client.Get(ctx, fleet.PathClusters, nil, f) == nil && len(f.Clusters) == 1 {
 			o.cluster = f.Clusters[0].Name
@@ -275,7 +275,6 @@ func (o *APIReader) explain(err error) error {
 	return err
 }
 
-// redactedURL returns the URL with any password redacted.
 func (o *APIReader) redactedURL() string {
 	u, err := url.Parse(o.URL)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"ferryman/internal/fleet"
 )
 
-func TestViewerNeedsNoNameForTheOnlyCluster(t *testing.T) {
+func TestViewerTokenNeedsNoClusterFlagWithOneCluster(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		viewer bool

@@ -18,7 +18,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// watchEvery is the refresh interval of --watch.
 const watchEvery = time.Second
 
 // Page is a command's presentation of the leader's report.
@@ -146,8 +145,8 @@ func (v *Viewer) ask(ctx context.Context, report reporter) (model.Report, error)
 	return WithoutSecrets(report(call))
 }
 
-// WithoutSecrets redacts a report for display. The agent's is complete, for `desired show`, and so
-// is that of an older or custom api-server.
+// WithoutSecrets redacts a report for display. The local agent does not redact its report, because
+// `desired show` needs all of it. Older and custom api-servers do not redact theirs either.
 func WithoutSecrets[T any](report T, err error) (T, error) {
 	if err != nil {
 		return report, err
