@@ -7,7 +7,8 @@ import (
 	"ferryman/model"
 )
 
-// TestDueEventsFollowFromStateChanges checks which events lead a hook from the last delivered state to the current one.
+// TestDueEventsFollowFromStateChanges checks which events lead a hook from the last delivered state
+// to the current one.
 func TestDueEventsFollowFromStateChanges(t *testing.T) {
 	t.Parallel()
 	const primary, replica = model.RolePrimary, model.RoleReplica
