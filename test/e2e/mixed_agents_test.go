@@ -5,6 +5,8 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"os/exec"
+	"strings"
 	"testing"
 	"time"
 
@@ -30,7 +32,18 @@ func TestMixedAgentVersions(t *testing.T) {
 	format := c.awaitFailoverReady(t).State.Format
 	m.switchAgent(t, hosts[0], ours)
 	restart := c.writeNextDocument(t, func(d *model.Document) { d.Database.RestartGeneration++ })
-	c.awaitOutput(t, ours, hosts[0], 0, "on "+hosts[1]+" was not made: that agent", "plan", "--file", restart)
+	if format < model.FormatOperations {
+		c.awaitOutput(t, ours, hosts[0], 0, "on "+hosts[1]+" was not made: that agent", "plan", "--file", restart)
+	} else { // that release can run the preflight checks of a dry run
+		harness.Fast.Until(t, "plan runs every preflight check", func() error {
+			out, err := exec.CommandContext(t.Context(), ours, "plan", "--file", restart,
+				"--socket", c.Cluster.Socket(hosts[0])).CombinedOutput()
+			if err != nil || strings.Contains(string(out), "not checked") {
+				return fmt.Errorf("%v:\n%s", err, out)
+			}
+			return nil
+		})
+	}
 	for i, name := range hosts {
 		m.makeLeader(t, name)
 		c.setVersion(t, smallDemoVersion(1+i))
