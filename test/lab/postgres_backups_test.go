@@ -236,7 +236,7 @@ func (s backupTest) killDuringRestore(t *testing.T) {
 	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	target := s.serverTime(t, primary)
 	s.mustSQL(t, primary, "delete from kept")
-	killed := s.killAgentAt(t, "config_file=/tmp/ferryman-restore")
+	killed := s.killAgentAt(t, "config_file=/tmp/ferryman-private")
 	s.ferryman(t, primary, "restore --yes --no-wait --to "+target)
 	s.awaitRestore(t)
 	killed()
