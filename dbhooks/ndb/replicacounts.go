@@ -23,7 +23,8 @@ const (
 // miscountedReplicas returns a warning if ndbinfo.table_fragments shows too many live replicas.
 func miscountedReplicas(fragments []row) string {
 	if len(fragments) == 0 { // NDB has tables of its own
-		return "ndbinfo.table_fragments is empty, so the replica counts cannot be checked"
+		return "ndbinfo.table_fragments is empty, so the replica counts cannot be checked; " +
+			"check with `ndb_mgm -e show` that all data nodes have started"
 	}
 	for _, r := range fragments {
 		if r.Number("num_alive_replicas") > r.Number("no_of_replicas") {

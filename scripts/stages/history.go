@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"ferryman/internal/host/atomicfile"
 )
 
 // A history is what earlier runs of CI on this machine have found.
@@ -64,10 +66,7 @@ func (h *history) save(file string) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		return err
 	}
-	if err := os.WriteFile(file+".new", text, 0o644); err != nil {
-		return err
-	}
-	return os.Rename(file+".new", file)
+	return atomicfile.Write(file, text, 0o644)
 }
 
 // changedFiles returns, for each job, the files that have changed since it last ran. For a job that

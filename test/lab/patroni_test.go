@@ -131,8 +131,8 @@ func (s postgresCluster) configuration(host string) string {
 		select 'parameter', name, setting from pg_settings where name ~ '^(max_|work_mem|wal_level|wal_log_hints|shared_|archive|ssl|log_|port|data_|lc_|timezone|track)' order by name`)
 }
 
-// checkConfigurationKept checks that a host still has every line of before. Ferryman may add a rule
-// for its agents and set max_slot_wal_keep_size, which Patroni does not manage.
+// checkConfigurationKept checks that a host still has all its previous settings. Ferryman may add
+// a rule for its agents and set max_slot_wal_keep_size, which Patroni does not manage.
 func (s postgresCluster) checkConfigurationKept(t *testing.T, host, before string) {
 	t.Helper()
 	now := s.configuration(host)
