@@ -29,17 +29,18 @@ type diskDataWatch struct {
 	undo, tablespaces locked.Value[[]string]
 }
 
-// check updates the warnings, except those whose query fails.
-func (w *diskDataWatch) check(ctx context.Context, db *sql.DB) {
+// check updates the warnings, except those whose query fails. It returns true if it has just seen
+// that no tablespace is full.
+func (w *diskDataWatch) check(ctx context.Context, db *sql.DB) (hasRoom bool) {
 	if time.Since(w.checked) < diskDataEvery {
-		return
+		return false
 	}
 	w.checked = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
 	logs, err := sqlrow.Query(ctx, db, "SELECT node_id, log_type, total, used FROM ndbinfo.logspaces")
 	if err != nil || len(logs) == 0 { // every data node that answers has a redo log
-		return
+		return false
 	}
 	logs = slices.DeleteFunc(logs, func(r row) bool { return r["log_type"] != "DD-UNDO" })
 	w.undo.Store(undoWarnings(logs))
@@ -51,6 +52,7 @@ func (w *diskDataWatch) check(ctx context.Context, db *sql.DB) {
 	if err == nil {
 		w.tablespaces.Store(tablespaceWarnings(spaces))
 	}
+	return err == nil && len(w.tablespaces.Load()) == 0
 }
 
 // undoWarnings examines the undo logs in ndbinfo.logspaces, and names the fullest.

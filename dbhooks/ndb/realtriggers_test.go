@@ -141,6 +141,11 @@ func (c *realCluster) reorganizeUnderWrites() {
 			}
 		})
 	}
+	workers.Go(func() { // this statement makes queries on information_schema.processlist fail
+		for running.Err() == nil {
+			_, _ = client.Exec("SELECT SLEEP(1), '😀'")
+		}
+	})
 	workers.Go(func() {
 		for wait.Sleep(running, time.Second) {
 			_ = c.nodes[otherSQLID].Engine.(*sqlNode).Tend(t.Context())

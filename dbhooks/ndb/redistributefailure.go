@@ -15,6 +15,9 @@ import (
 // the statement would be repeated.
 const riskAcceptedFile = "ferryman-allow-stops"
 
+// fullSpaceAcceptedFile does the same for a full tablespace, until that has room again.
+const fullSpaceAcceptedFile = "ferryman-allow-stops-with-full-tablespace"
+
 // describeFailedAttempt keeps the data nodes running after a failed attempt, as well as this node
 // with its record.
 func (s *sqlNode) describeFailedAttempt(in *model.Instance, v snapshot, readyDataNodes int) {
@@ -23,15 +26,15 @@ func (s *sqlNode) describeFailedAttempt(in *model.Instance, v snapshot, readyDat
 	}
 	last := attempt{Failure: "a reorganization has failed"}
 	_ = s.readRecord(attemptFile, &last) // a damaged record still counts
-	s.keepDataNodesRunning(in, v, readyDataNodes, last.Failure+"; a data node that stops may fail to start again "+
-		"(error 2355) until that table is dropped, or rebuilt with ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY")
+	s.keepDataNodesRunning(in, v, readyDataNodes, riskAcceptedFile, last.Failure+"; a data node that stops "+
+		"may fail to start again (error 2355) until that table is dropped, or rebuilt with ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY")
 }
 
 // keepDataNodesRunning reports a risk as both a warning and a blocker, which makes the planner stop
 // no data node.
-func (s *sqlNode) keepDataNodesRunning(in *model.Instance, v snapshot, readyDataNodes int, risk string) {
-	why := fmt.Sprintf("%s; to accept that risk, create the file %s", risk, s.path(riskAcceptedFile))
-	if in.Warnings = append(in.Warnings, why); exists(s.path(riskAcceptedFile)) {
+func (s *sqlNode) keepDataNodesRunning(in *model.Instance, v snapshot, readyDataNodes int, waiver, risk string) {
+	why := fmt.Sprintf("%s; to accept that risk, create the file %s", risk, s.path(waiver))
+	if in.Warnings = append(in.Warnings, why); exists(s.path(waiver)) {
 		return
 	}
 	// The replacement of a lost data node cannot start until this node has restarted. No other data

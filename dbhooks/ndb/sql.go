@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -169,7 +170,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	if v.incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
 	}
-	in.Warnings = slices.Concat(in.Warnings, s.copyWarnings(), s.triggers.warnings.Load(), s.sharing.warnings())
+	in.Warnings = slices.Concat(in.Warnings, s.copyWarnings(), s.triggers.warnings.Load(), s.hold.warnings(), s.sharing.warnings())
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
@@ -183,7 +184,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	ready := status["Ndb_number_of_ready_data_nodes"]
 	s.describeFailedAttempt(&in, v, ready)
 	for _, risk := range s.diskData.tablespaces.Load() {
-		s.keepDataNodesRunning(&in, v, ready, risk)
+		s.keepDataNodesRunning(&in, v, ready, fullSpaceAcceptedFile, risk)
 	}
 	return in, nil
 }
@@ -233,7 +234,9 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 	}
 	s.findArbitrator(ctx, db)
 	s.findFullNode(ctx, db)
-	s.diskData.check(ctx, db)
+	if s.diskData.check(ctx, db) {
+		_ = removeIfExists(s.path(fullSpaceAcceptedFile)) // the next check tries again
+	}
 	s.findMiscountedTable(ctx, db)
 	s.forgetRepairedAttempt(ctx, db)
 	s.shareObjects(ctx, db)
@@ -291,6 +294,8 @@ func (s *sqlNode) Do(ctx context.Context, op model.Op, args model.Args) (model.R
 // Stop only checks that the server may stop. The unit's signal then stops it cleanly.
 func (s *sqlNode) Stop(ctx context.Context) error { return s.checkSchemaChanges(ctx) }
 
+var changesSchema = regexp.MustCompile(`(?i)^\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\s`)
+
 // checkSchemaChanges refuses to interrupt a schema change. One on another SQL node counts too,
 // because it can wait for two minutes and fail if this server starts in the meantime.
 func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
@@ -300,11 +305,11 @@ func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	// Errors mean no blocker: either no row matched, or the server is down or hung.
-	var id int
-	if db.QueryRowContext(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Query' AND "+
-		`info REGEXP '^\\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\\s' LIMIT 1`).Scan(&id) == nil {
-		return blocked(fmt.Sprintf("session %d is changing the schema", id))
+	// Errors mean no blocker: the server is down or hung.
+	if changing, _ := sqlrow.FindStatement(ctx, db, func(s sqlrow.Session) bool {
+		return s.Command == "Query" && changesSchema.MatchString(s.Statement)
+	}); changing != nil {
+		return blocked(fmt.Sprintf("session %d is changing the schema", changing.ID))
 	}
 	if locked, _ := sqlobjects.IsSchemaLocked(ctx, db); locked {
 		return blocked("another SQL node is changing the schema")

@@ -3,8 +3,10 @@ package ndb
 import (
 	"context"
 	"database/sql"
+	"strings"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -48,10 +50,9 @@ func (s *sqlNode) drain(ctx context.Context) (result model.Result, err error) {
 			"made while mysqld is down; switch the replica to another SQL node"}
 	}
 	for {
-		var clients int
-		err := db.QueryRowContext(limited, "SELECT COUNT(*) FROM information_schema.processlist "+
-			"WHERE host LIKE '%:%' AND id <> CONNECTION_ID() AND command NOT LIKE 'Binlog%'").Scan(&clients)
-		if err != nil || clients == 0 {
+		if client, _ := sqlrow.FindSession(limited, db, func(s sqlrow.Session) bool {
+			return strings.Contains(s.Host, ":") && !s.ListsSessions() && !strings.HasPrefix(s.Command, "Binlog")
+		}); client == nil {
 			return result, ctx.Err() // the shutdown disconnects whoever remains
 		}
 		wait.Sleep(limited, 100*time.Millisecond)
@@ -60,7 +61,6 @@ func (s *sqlNode) drain(ctx context.Context) (result model.Result, err error) {
 
 // feedsReplica reports whether the server is known to send the changes of NDB tables to a replica.
 func feedsReplica(ctx context.Context, db *sql.DB) (feeds bool) {
-	err := db.QueryRowContext(ctx, "SELECT @@ndb_log_bin AND EXISTS "+
-		"(SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%')").Scan(&feeds)
-	return err == nil && feeds
+	replica, _ := sqlrow.FindSession(ctx, db, func(s sqlrow.Session) bool { return strings.HasPrefix(s.Command, "Binlog Dump") })
+	return replica != nil && db.QueryRowContext(ctx, "SELECT @@ndb_log_bin").Scan(&feeds) == nil && feeds
 }

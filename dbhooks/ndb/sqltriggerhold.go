@@ -108,6 +108,19 @@ type triggerHold struct {
 	locked  atomic.Bool // see sqlobjects.Hold
 	cancel  locked.Value[context.CancelFunc]
 	running sync.WaitGroup
+	failure locked.Value[holdFailure] // the latest
+}
+
+type holdFailure struct {
+	at   time.Time
+	text string
+}
+
+func (h *triggerHold) warnings() []string {
+	if f := h.failure.Load(); time.Since(f.at) < triggerWarningLasts {
+		return []string{f.text}
+	}
+	return nil
 }
 
 func (h *triggerHold) stop() {
@@ -147,7 +160,7 @@ func (s *sqlNode) serveHoldRequest(ctx context.Context, db *sql.DB, v snapshot) 
 // begins another hold, and watchTriggers restores and reports what has been lost in between.
 func (h *triggerHold) run(ctx context.Context, db *sql.DB, id int, request sqlobjects.HoldRequest) {
 	confirmed := false
-	_ = sqlobjects.Hold(ctx, db, request.Name, func() bool {
+	err := sqlobjects.Hold(ctx, db, request.Name, func() bool {
 		// A stalled query must not keep the hold from seeing that mysqld waits for the table.
 		ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 		defer cancel()
@@ -155,5 +168,9 @@ func (h *triggerHold) run(ctx context.Context, db *sql.DB, id int, request sqlob
 		current, _, err := sqlobjects.ReadHolds(ctx, db, 0)
 		return err != nil || current == request
 	}, &h.locked)
+	if err != nil && ctx.Err() == nil {
+		h.failure.Store(holdFailure{time.Now(), fmt.Sprintf("the triggers of table %s were not protected during "+
+			"its reorganization at %s: %v", request.Name, time.Now().UTC().Format(time.RFC3339), err)})
+	}
 	_ = sqlobjects.ConfirmHold(ctx, db, id, sqlobjects.HoldRequest{})
 }

@@ -169,8 +169,7 @@ func (s *ndbCluster) changePassword(t *testing.T, target random.Target) {
 	s.asRoot(t, p.Host, "ALTER USER root@localhost IDENTIFIED BY '"+password+"'")
 	// Some builds of mysqld accept the old password until the new one has been used.
 	s.run(t, p.Host, fmt.Sprintf(`export MYSQL_PWD=%s; mysql="%s -uroot -S /var/lib/ndb/sql/mysql.sock -NB"
-		kills=$($mysql -e "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist
-			WHERE user = 'root' AND id <> CONNECTION_ID()")
+		kills=$($mysql -e 'SHOW PROCESSLIST' | awk '$2 == "root" && !/SHOW PROCESSLIST/ { print "KILL", $1 ";" }')
 		echo "$kills" | $mysql --force || true # a session may have ended`, password, s.tool("mysql")))
 	s.await(t, "the refused login is reported", func(r model.Report) error {
 		if in := placedInstance(r, p); !strings.Contains(in.Unobservable, "Access denied") {

@@ -5,9 +5,11 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 )
 
@@ -27,6 +29,9 @@ type hold struct {
 	holder, spare *sql.Conn
 	locked        *atomic.Bool
 }
+
+// waitsForTable is a state in the process list.
+const waitsForTable = "Waiting for table metadata lock"
 
 // holdPoll is how often a hold looks for a queue at its table.
 const holdPoll = 200 * time.Millisecond
@@ -54,17 +59,28 @@ func (h *hold) round(ctx context.Context, needed func() bool) (again bool, err e
 	}
 	before, err := ReadTriggers(ctx, h.db, nil)
 	for err == nil && needed() && wait.Sleep(ctx, holdPoll) {
-		// The server does not say which table a session waits for, and a probe that opened this one
-		// could itself have to wait for the schema lock. Each session must also stay connected.
 		var wanted bool
-		err = errors.Join(h.spare.PingContext(ctx), h.holder.QueryRowContext(ctx,
-			"SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE state = 'Waiting for table metadata lock' "+
-				"AND (user = 'system user' OR LOCATE(?, info) OR info LIKE '%DROP%')", h.name.Table).Scan(&wanted))
+		wanted, err = h.isWanted(ctx)
 		if wanted {
 			return true, errors.Join(h.restore(ctx, before), execAll(ctx, h.holder, "UNLOCK TABLES"))
 		}
 	}
 	return false, cmp.Or(err, ctx.Err())
+}
+
+// isWanted reports whether a session may be waiting for the table. The server does not say which
+// table a session waits for, and a probe that opened this one could itself have to wait for the
+// schema lock. It also keeps both of the hold's sessions connected.
+func (h *hold) isWanted(ctx context.Context) (bool, error) {
+	waiting, err := sqlrow.FindSession(ctx, h.spare, func(s sqlrow.Session) bool { return s.State == waitsForTable })
+	if waiting != nil {
+		waiting, err = sqlrow.FindStatement(ctx, h.spare, func(s sqlrow.Session) bool {
+			text := strings.ToUpper(s.Statement)
+			return s.State == waitsForTable && (s.User == "system user" || strings.Contains(text, "DROP") ||
+				strings.Contains(text, strings.ToUpper(h.name.Table)))
+		})
+	}
+	return waiting != nil, errors.Join(err, h.holder.PingContext(ctx))
 }
 
 // restore lets the first session in the queue have the table, and creates the triggers if they are
@@ -101,7 +117,7 @@ func (h *hold) giveWay(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = lock.awaitState(ctx, h.db, "Waiting for table metadata lock")
+	_, err = lock.awaitState(ctx, h.db, waitsForTable)
 	err = errors.Join(err, execAll(ctx, h.holder, "ROLLBACK", "UNLOCK TABLES"), <-lock.result)
 	h.holder, h.spare = h.spare, h.holder
 	return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 )
 
@@ -37,10 +38,9 @@ func (s statement) awaitState(ctx context.Context, db *sql.DB, state string) (re
 	return reached, err
 }
 
-func (s statement) isIn(ctx context.Context, db *sql.DB, state string) (is bool, err error) {
-	err = db.QueryRowContext(ctx, "SELECT COUNT(*) FROM information_schema.processlist WHERE id = ? AND state = ?",
-		s.session, state).Scan(&is)
-	return is, err
+func (s statement) isIn(ctx context.Context, db *sql.DB, state string) (bool, error) {
+	found, err := sqlrow.FindSession(ctx, db, func(o sqlrow.Session) bool { return o.ID == s.session && o.State == state })
+	return found != nil, err
 }
 
 // cancelIfStuck waits for the statement's end, unless it stays in a state for a second or cannot be

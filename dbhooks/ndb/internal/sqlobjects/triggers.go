@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"ferryman/dbhooks/ndb/internal/sqlrow"
@@ -101,17 +102,19 @@ func listTriggers(ctx context.Context, db *sql.DB) (all Set, err error) {
 	return all, nil
 }
 
+var dropsTrigger = regexp.MustCompile(`(?i)(^|[^a-z_])DROP[^a-z_]+TRIGGER`)
+
 // countDrops also reports whether a DROP TRIGGER may be running: it is counted when it begins.
 func countDrops(ctx context.Context, db *sql.DB) (drops int, running bool, err error) {
 	err = db.QueryRowContext(ctx, "SHOW GLOBAL STATUS LIKE 'Com_drop_trigger'").Scan(new(string), &drops)
+	var dropping *sqlrow.Session
 	if err == nil {
-		err = db.QueryRowContext(ctx, "SELECT COUNT(*) > 0 FROM information_schema.processlist "+
-			"WHERE info REGEXP '(^|[^a-z_])DROP[^a-z_]+TRIGGER'").Scan(&running)
+		dropping, err = sqlrow.FindStatement(ctx, db, func(s sqlrow.Session) bool { return dropsTrigger.MatchString(s.Statement) })
 	}
 	if err != nil {
 		err = fmt.Errorf("cannot count the DROP TRIGGER statements: %w", err)
 	}
-	return drops, running, err
+	return drops, dropping != nil, err
 }
 
 // readVersions returns NDB's tables by their internal names, which ndbinfo mislabels as latin1.
