@@ -112,7 +112,7 @@ func (c controlAPI) Stop(_ context.Context, req rpc.StopRequest) error {
 	}
 	c.n.exit(exitReason{
 		stop: true, manual: true, message: cmp.Or(req.Reason, stopMessage), absence: req.For.Std(),
-		leave: c.n.cfg.LeaveOnTerminate && req.For == 0 && !c.n.paused(),
+		leave: req.For == 0 && c.n.leavesOnStop(),
 	})
 	return nil
 }

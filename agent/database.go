@@ -42,9 +42,15 @@ func DatabaseCommand(ctx context.Context, cfg config.Config, log *slog.Logger) (
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
+	if err := database.CheckNotStopped(cfg, db); err != nil {
+		return dbhooks.Command{}, err
+	}
 	_ = hostname.Load(cfg.DataDir) // the agent reports a damaged file
 	return database.Command(ctx, db, log)
 }
+
+// ErrClusterStopped is returned by DatabaseCommand while the cluster is stopped.
+var ErrClusterStopped = database.ErrStopped
 
 // PrepareDatabaseProcess is called in the database's unit just before this process executes the
 // server. It may redirect standard output and standard error. Failures are only logged.

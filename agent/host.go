@@ -125,3 +125,22 @@ func (h *host) close() error {
 	}
 	return errors.Join(errs...)
 }
+
+// watchHost describes a real host in the node's status.
+func (n *node) watchHost(ctx context.Context) {
+	if n.deps.Units == nil {
+		n.hostProbe.Run(ctx)
+	}
+}
+
+// startHostTask starts a root unit. A witness has no connection to systemd otherwise.
+func (n *node) startHostTask(ctx context.Context, op model.Op) error {
+	bus, err := systemd.NewBus(ctx, n.log)
+	if err != nil {
+		return err
+	}
+	defer bus.Close()
+	i := n.cfg.Instance
+	client := installer.Client{Run: i.RunDir(), State: installer.StateDirOf(i), Instance: i, Envelope: n.envelope, Once: bus.Once}
+	return client.StartHostTask(ctx, op, n.group.State().HostPolicy())
+}

@@ -36,6 +36,7 @@ import (
 	"ferryman/agent/internal/notify/clusterinfo"
 	"ferryman/agent/internal/notify/endpoints"
 	"ferryman/agent/internal/notify/hooknotify"
+	"ferryman/agent/internal/status/hostprobe"
 	"ferryman/agent/internal/status/observe"
 	"ferryman/agent/internal/status/statusboard"
 	"ferryman/agent/reconcile"
@@ -85,6 +86,7 @@ type node struct {
 	localFile   *desired.FileWatcher
 	pending     *statusboard.Probe // the installed version that awaits a restart
 	configCheck *statusboard.Probe
+	hostProbe   *hostprobe.Probe
 	names       *hostname.Watcher
 	board       *statusboard.Board
 	loops       liveness.Loops
@@ -225,7 +227,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		}
 		n.closers = append(n.closers, h.close)
 		d.Services, d.Units, d.Store, d.Release = h.services, h.units, h.releases, launcher.RunningRelease(h.releases)
-		n.controller, n.releases = h.guard, h.releases
+		n.controller, n.releases, d.StartHostTask = h.guard, h.releases, n.startHostTask
 	}
 	if d.Journal == nil {
 		d.Journal = datadir.Journal(n.cfg.DataDir)

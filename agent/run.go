@@ -74,7 +74,7 @@ func (n *node) run(ctx context.Context) error {
 	}
 	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
-		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run, n.watchNames)
+		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run, n.watchNames, n.watchHost)
 	stopLeading := startAll(n.lead)
 	if n.deps.Ready != nil {
 		n.deps.Ready()
@@ -88,7 +88,7 @@ func (n *node) run(ctx context.Context) error {
 	case <-n.group.Raft.Done():
 		reason = exitReason{err: n.group.Raft.Err()}
 	case <-ctx.Done():
-		reason = exitReason{stop: true, leave: n.cfg.LeaveOnTerminate && !n.paused(), message: stopMessage}
+		reason = exitReason{stop: true, leave: n.leavesOnStop(), message: stopMessage}
 	}
 	n.log.Info("the agent is shutting down", "why", cmp.Or(reason.message, fmt.Sprint(reason.err)))
 	if err := systemd.Stopping(); err != nil {
@@ -138,6 +138,13 @@ func (n *node) run(ctx context.Context) error {
 		return ErrStopped
 	}
 	return reason.err
+}
+
+// leavesOnStop reports whether leave_on_terminate applies. It does not while the host is expected
+// to go down and come back.
+func (n *node) leavesOnStop() bool {
+	s := n.group.State()
+	return n.cfg.LeaveOnTerminate && !n.paused() && !s.Turns[n.self.ID].Away() && s.Shutdown == nil
 }
 
 // awaitExit waits up to timeout for another exit reason, and returns its error.

@@ -29,6 +29,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, model.NodeID(raft.LeaderID)
 	st.Lease = n.lease.Holder.GuardedStatus()
 
+	st.Host = n.hostProbe.Latest()
 	addProblem := func(problem string) {
 		if problem != "" {
 			st.Problems = append(slices.Clip(st.Problems), problem)

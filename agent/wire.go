@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/internal/notify/clusterinfo"
 	"ferryman/agent/internal/notify/endpoints"
 	"ferryman/agent/internal/notify/hooknotify"
+	"ferryman/agent/internal/status/hostprobe"
 	"ferryman/agent/internal/status/observe"
 	"ferryman/agent/internal/status/statusboard"
 	"ferryman/agent/reconcile"
@@ -128,6 +129,11 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		return launcher.PendingVersion(cfg.Instance.Qualify(launcher.RestartRequiredFile), n.deps.Version)
 	}}
 	n.configCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.configProblem}
+	n.hostProbe = &hostprobe.Probe{
+		Instance: cfg.Instance, Services: n.services, Changed: n.statusChanged, Log: log,
+		Running: func() []model.ServiceStatus { return n.runner.Status().Services },
+		Turn:    func() model.Turn { return g.State().Turns[g.Self] },
+	}
 	n.names = &hostname.Watcher{
 		DataDir: cfg.DataDir, Addresses: func() []string { return n.addressesInUse(known) },
 		Changed: n.statusChanged, Log: log,

@@ -19,3 +19,15 @@ type BlockedError struct {
 }
 
 func (e *BlockedError) Error() string { return strings.Join(e.Reasons, "; ") }
+
+// ShutdownChecker is implemented by engines that can keep data only in memory.
+type ShutdownChecker interface {
+	// CheckShutdown returns what a clean stop of all nodes would lose, each with its remedy.
+	CheckShutdown(ctx context.Context) ([]string, error)
+}
+
+// ClusterStopper is implemented by a Stopper whose server stops differently when all nodes do.
+type ClusterStopper interface {
+	// StopWithCluster is called instead of Stop. It may stop the servers of other nodes too.
+	StopWithCluster(ctx context.Context) error
+}

@@ -35,6 +35,10 @@ type Document struct {
 	Standby *StandbyPolicy `json:"standby,omitempty"`
 	// Paused stops the rollout after the current node. Repairs continue.
 	Paused bool `json:"paused,omitempty"`
+	// Hosts controls updates and reboots of the operating systems.
+	Hosts HostPolicy `json:"hosts,omitzero"`
+	// Stopped stops all databases and keeps them stopped. It requires FormatHosts.
+	Stopped bool `json:"stopped,omitempty"`
 }
 
 // Database is the desired state of the managed database.

@@ -163,6 +163,24 @@ const (
 	EventClusterPromoted EventCode = "cluster-promoted"
 	// A promotion with `acceptDataLoss` was cancelled, and must be requested again.
 	EventPromotionCancelled EventCode = "promotion-cancelled"
+	// A host was granted its turn, and may run its command or reboot.
+	EventTurnGranted EventCode = "turn-granted"
+	// A host's turn has ended; if marked bad, without success.
+	EventTurnFinished EventCode = "turn-finished"
+	// No further host gets a turn, because one has failed.
+	EventHostsHalted EventCode = "hosts-halted"
+	// A pass over the hosts began.
+	EventPassStarted EventCode = "pass-started"
+	// A pass over the hosts is complete or, if marked bad, was aborted.
+	EventPassFinished EventCode = "pass-finished"
+	// Ferryman began to stop all databases, as the desired state asks.
+	EventClusterStopping EventCode = "cluster-stopping"
+	// All databases are stopped, and the hosts may be powered off.
+	EventClusterStopped EventCode = "cluster-stopped"
+	// Ferryman began to start the databases of a stopped cluster.
+	EventClusterStarting EventCode = "cluster-starting"
+	// The start of a stopped cluster has ended.
+	EventClusterStarted EventCode = "cluster-started"
 	// A step failed, timed out or was cancelled.
 	EventStepFailed EventCode = "step-failed"
 	// A hook failed.

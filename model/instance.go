@@ -331,6 +331,8 @@ type NodeStatus struct {
 	Offer []byte `json:"offer,omitempty"`
 	// Certificate is the state of the node's certificate; nil from older agents.
 	Certificate *Certificate `json:"certificate,omitempty"`
+	// Host describes the operating system; nil from older agents.
+	Host *HostStatus `json:"host,omitempty"`
 	// Problems are faults of the node itself, each with its remedy.
 	Problems []string `json:"problems,omitempty"`
 }

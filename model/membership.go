@@ -42,7 +42,8 @@ func (s State) Takes(r Request) error {
 	reclaims := r.Kind == RequestReclaimBackups || r.Owner != ""
 	major := r.Kind == RequestUndoMajor || r.Kind == RequestReleaseReserve || r.AcceptLoss
 	if r.isControl() && s.Format < FormatControls || r.Kind == RequestFailover && r.AcceptLoss && s.Format < FormatCauses ||
-		(reclaims || major || r.Second || r.Slot != "") && s.Format < FormatOperations {
+		(reclaims || major || r.Second || r.Slot != "") && s.Format < FormatOperations ||
+		r.isAboutHosts() && s.Format < FormatHosts {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
 			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
 	}

@@ -65,4 +65,6 @@ type Request struct {
 	// AcceptLoss lets RequestUndoMajor proceed although the reserve lacks changes. It makes
 	// RequestFailover replace a primary that is running, which requires FormatCauses.
 	AcceptLoss bool `json:"acceptLoss,omitempty"`
+	// Turn accompanies the requests about turns.
+	Turn TurnRequest `json:"turn,omitzero"`
 }

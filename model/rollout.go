@@ -247,4 +247,7 @@ type Transition struct {
 	// Cause accompanies MoveBeginFailover, and PassedOver MovePrimary. Both require FormatCauses.
 	Cause      FailoverCause `json:"cause,omitempty"`
 	PassedOver NodeID        `json:"passedOver,omitempty"`
+	// Turn accompanies MoveTurn, and Shutdown MoveShutdown.
+	Turn     TurnPhase     `json:"turn,omitempty"`
+	Shutdown ShutdownPhase `json:"shutdown,omitempty"`
 }

@@ -104,6 +104,13 @@ type State struct {
 	Restarts uint64 `json:"restarts,omitempty"`
 	// NodeRequests are the unfinished restarts and reinits of single nodes.
 	NodeRequests map[NodeID]NodeRequest `json:"nodeRequests,omitempty"`
+	// Turns are the turns that hosts hold or wait for. They and the next three fields require
+	// FormatHosts.
+	Turns map[NodeID]Turn `json:"turns,omitempty"`
+	// Pass is the current or latest pass over the hosts.
+	Pass      *HostPass  `json:"pass,omitempty"`
+	HostsHalt *HostsHalt `json:"hostsHalt,omitempty"`
+	Shutdown  *Shutdown  `json:"shutdown,omitempty"`
 	// Scheduled is set by `ferryman switchover --at`.
 	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
 	// Backups is nil without a backups block. Restore is the current or latest restore.

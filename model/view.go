@@ -77,7 +77,8 @@ func (v View) UnplannedAbsence(s *State, id NodeID, now time.Time) (since time.T
 	if restarting {
 		return since, now.Sub(since) >= agentRestartTime
 	}
-	return since, m.Want != WantMaintenance
+	t := s.Turns[id]
+	return since, m.Want != WantMaintenance && s.Shutdown == nil && (!t.Away() || t.Failure != "")
 }
 
 // Written is a position that the primary of an epoch reached while it accepted writes.

@@ -76,6 +76,11 @@ func writesUnknown(code, format string, args ...any) Writes {
 
 func (r Report) observeWrites() Writes {
 	s := r.State
+	if s.Shutdown.KeepsStopped() && s.Unmanaged == nil {
+		w := writesUnavailable(CodeStopped, "the cluster is %s, because the desired state has `stopped: true`", s.Shutdown.Phase)
+		w.Since = s.Shutdown.Since
+		return w
+	}
 	if s.Topology != nil {
 		w := r.writesOnTopology()
 		if w.Status == WritesUnavailable && s.Restore.In(RestoreActivating) {

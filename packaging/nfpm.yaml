@@ -33,6 +33,7 @@ contents:
   - {src: packaging/etc/policy-rc.d, dst: /usr/lib/ferryman/policy-rc.d, file_info: {mode: 0755}}
   - {src: packaging/etc/check-removal, dst: /usr/lib/ferryman/check-removal, packager: deb, file_info: {mode: 0755}}
   - {src: packaging/etc/apt.conf, dst: /etc/apt/apt.conf.d/60ferryman, packager: deb, type: config|noreplace, file_info: {mode: 0644}}
+  - {src: packaging/etc/host.rules, dst: /usr/share/polkit-1/rules.d/ferryman-host.rules, file_info: {mode: 0644}}
   - {src: packaging/etc/sysusers.conf, dst: /usr/lib/sysusers.d/ferryman.conf, file_info: {mode: 0644}}
   - {src: packaging/etc/tmpfiles.conf, dst: /usr/lib/tmpfiles.d/ferryman.conf, file_info: {mode: 0644}}
   - {src: packaging/etc/needrestart.conf, dst: /etc/needrestart/conf.d/ferryman.conf, type: config|noreplace, file_info: {mode: 0644}}

@@ -96,6 +96,9 @@ func TestUnitsAreHardened(t *testing.T) {
 		t.Fatalf("units: got %v, %v", units, err)
 	}
 	for _, unit := range units {
+		if unit == "systemd/ferryman-host@.service" {
+			continue // it runs root's own program, which upgrades the kernel and the boot loader
+		}
 		most := "25" // systemd-analyze's exposure score, in tenths
 		if unit == "systemd/ferryman-install@.service" {
 			most = "35" // it runs as root and writes anywhere on the host

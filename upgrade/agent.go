@@ -144,7 +144,7 @@ func Heir(nodes []Node, but model.NodeID) (heir model.NodeID, ok bool) {
 	return heir, heir != ""
 }
 
-// isCurrent reports whether n is active, reachable and caught up with the Raft log.
+// isCurrent reports whether n is active, reachable, caught up with the Raft log, and staying up.
 func (n Node) isCurrent() bool {
-	return n.View.Reachable && n.View.CaughtUp && n.Member.Want == model.WantActive
+	return n.View.Reachable && n.View.CaughtUp && n.Member.Want == model.WantActive && !n.InTurn
 }

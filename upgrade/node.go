@@ -19,6 +19,8 @@ type Node struct {
 	Primary bool
 	// Carried reports that an update of the node is in progress.
 	Carried bool
+	// InTurn reports that the node's host is about to be taken down, or has been, for work on it.
+	InTurn bool
 	// Switched is the version to which, according to the step history, the node's services may have
 	// been switched without this leader having observed it. Only Versions reads it.
 	Switched string

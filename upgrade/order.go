@@ -79,6 +79,8 @@ func CannotSucceed(n Node, p model.Primary, primary model.ServiceStatus) string 
 		return n.Name() + " is leaving the cluster"
 	case n.Carried:
 		return n.Name() + " is being updated by a rollout"
+	case n.InTurn && primary.Instance.Writable && primary.Instance.Refuses == "":
+		return "it is the turn of host " + n.Name()
 	case n.Down != "":
 		return n.Name() + ": " + n.Down
 	case !ok:

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"ferryman/agent/sentinel"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 
@@ -55,12 +56,14 @@ func Tags(s model.NodeSettings) sentinel.Tags {
 }
 
 // TagsOf returns a member's tags. The node kept for rolling back a major upgrade gets every
-// exclusion.
+// exclusion, and a node whose host has its turn gets no reads.
 func TagsOf(s model.State, id model.NodeID) sentinel.Tags {
-	if s.Major.IsReserve(id) {
+	if operation.OnNode(&s, id, operation.Service) != nil {
 		return sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}
 	}
-	return Tags(s.Settings(id))
+	tags := Tags(s.Settings(id))
+	tags.NoLoadBalance = tags.NoLoadBalance || operation.OnNode(&s, id, operation.Reads) != nil
+	return tags
 }
 
 // tagMismatch returns the reason if a tag_NAME=VALUE argument does not match tags.

@@ -58,10 +58,16 @@ func (c Client) Installed(name string) (string, error) {
 // runRequest runs a request through the installer's unit and returns its result.
 func (c Client) runRequest(ctx context.Context, verb Verb, key string, p model.Package) error {
 	r := NewRequest(verb, key, p)
+	return c.startUnit(ctx, r, c.Instance.InstallerPrefix()+r.String()+".service",
+		model.Document{Nodes: 1, Releases: map[string]model.Release{key: {Package: &p}}})
+}
+
+// startUnit gives root the desired state, starts the unit of a request and returns its result. If
+// signing is off, root accepts minimal in place of the desired state.
+func (c Client) startUnit(ctx context.Context, r Request, unit string, minimal model.Document) error {
 	document := c.Envelope()
 	if len(document) == 0 {
-		// Signing is off, so the installer accepts a minimal desired state that lists this release.
-		raw, err := json.Marshal(model.Document{Nodes: 1, Releases: map[string]model.Release{key: {Package: &p}}})
+		raw, err := json.Marshal(minimal)
 		if err != nil {
 			return err
 		}
@@ -72,7 +78,7 @@ func (c Client) runRequest(ctx context.Context, verb Verb, key string, p model.P
 		return fmt.Errorf("cannot write the request for the package installer: %w", err)
 	}
 	defer os.Remove(path)
-	began, unit := time.Now(), c.Instance.InstallerPrefix()+r.String()+".service"
+	began := time.Now()
 	failed := c.Once(ctx, unit)
 	if failed == nil {
 		return nil

@@ -72,7 +72,11 @@ func (r Root) Do(ctx context.Context, text string) error {
 	if err := r.makeRoom(req); err != nil {
 		return err
 	}
-	failed := r.do(ctx, req)
+	return r.recordResult(req, r.do(ctx, req))
+}
+
+// recordResult tells the agent the result of a request, and returns it.
+func (r Root) recordResult(req Request, failed error) error {
 	out := result{At: time.Now().UTC()}
 	if failed != nil {
 		out.Error, out.NotReady = failed.Error(), errors.As(failed, new(install.NotReady))
@@ -160,18 +164,30 @@ func (r Root) authorizeRequest(req Request) (p model.Package, keep int, err erro
 	if err != nil {
 		return p, 0, fmt.Errorf("cannot read the agent's request: %w", err)
 	}
-	files, err := config.Files(r.Config)
+	keys, err := r.trustedKeys()
 	if err != nil {
 		return p, 0, err
 	}
+	if keys.None() {
+		return r.listed(req, raw)
+	}
+	return r.signed(req, raw, keys)
+}
+
+// trustedKeys reads the keys from the agent's configuration, which only root may be able to change.
+func (r Root) trustedKeys() (keys source.Keys, err error) {
+	files, err := config.Files(r.Config)
+	if err != nil {
+		return keys, err
+	}
 	for _, path := range append(files, config.DropIns(r.Config)) {
 		if err := ownOrAbsent(path); err != nil {
-			return p, 0, err
+			return keys, err
 		}
 	}
 	cfg, err := config.Load(r.Config, r.Environ)
 	if err != nil {
-		return p, 0, err
+		return keys, err
 	}
 	for _, path := range cfg.Source.TrustedKeys {
 		files, err := source.KeyFiles(path)
@@ -179,17 +195,14 @@ func (r Root) authorizeRequest(req Request) (p model.Package, keep int, err erro
 			err = errors.Join(err, checkRootOwned(file))
 		}
 		if err != nil {
-			return p, 0, fmt.Errorf("source.trusted_keys: %w", err)
+			return keys, fmt.Errorf("source.trusted_keys: %w", err)
 		}
 	}
-	keys, err := source.ReadKeys(cfg.Source.TrustedKeys, cfg.Source.Signatures)
+	keys, err = source.ReadKeys(cfg.Source.TrustedKeys, cfg.Source.Signatures)
 	if err != nil {
-		return p, 0, fmt.Errorf("source.trusted_keys: %w", err)
+		return keys, fmt.Errorf("source.trusted_keys: %w", err)
 	}
-	if keys.None() {
-		return r.listed(req, raw)
-	}
-	return r.signed(req, raw, keys)
+	return keys, nil
 }
 
 // trustRecord is root's own trust record, independent of the agent's.
@@ -199,9 +212,9 @@ type trustRecord struct {
 	Cluster string `json:"cluster"`
 }
 
-// signed verifies the desired state raw, which must not be older than the last one verified. It
-// returns the requested package if raw or an earlier verified desired state lists it.
-func (r Root) signed(req Request, raw []byte, keys source.Keys) (p model.Package, keep int, err error) {
+// verify verifies the desired state raw, which must not be older than the last one verified. The
+// caller holds the lock.
+func (r Root) verify(raw []byte, keys source.Keys) (d model.Document, next trustRecord, err error) {
 	path := filepath.Join(r.State, "trust.json")
 	var known trustRecord
 	before, err := os.ReadFile(path)
@@ -209,35 +222,43 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p model.Package
 		err = json.Unmarshal(before, &known)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return p, 0, fmt.Errorf("cannot read the package installer's record of the last verified "+
+		return d, next, fmt.Errorf("cannot read the package installer's record of the last verified "+
 			"desired state: %s: %w; restore the file, or move it away, after which the installer accepts "+
 			"any correctly signed desired state, even an old one", path, err)
 	}
 	if known.Cluster == "" {
-		d, _, err := keys.Open(raw, "desired state")
-		if err != nil {
-			return p, 0, err
+		if d, _, err = keys.Open(raw, "desired state"); err != nil {
+			return d, next, err
 		}
 		known.Cluster = d.Cluster
 	}
 	d, mark, err := keys.Verify(raw, known.Cluster, known.Mark)
 	if err != nil {
-		return p, 0, err
+		return d, next, err
 	}
 	if d.Cluster != known.Cluster { // exact: root cannot tell a name from an ID, so "orders" would match "orders-eu"
-		return p, 0, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer on "+
+		return d, next, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer on "+
 			"this host has recorded the cluster name %s; set `cluster` in the desired state to the "+
 			"recorded name, and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
-	next := trustRecord{known.With(d, mark), known.Cluster}
+	next = trustRecord{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {
 		content, err := json.Marshal(next)
 		if err == nil {
 			err = install.WriteFile(path, append(content, '\n'), 0o600)
 		}
 		if err != nil {
-			return p, 0, fmt.Errorf("cannot record the verified desired state: %w", err)
+			return d, next, fmt.Errorf("cannot record the verified desired state: %w", err)
 		}
+	}
+	return d, next, nil
+}
+
+// signed returns the requested package if raw or an earlier verified desired state lists it.
+func (r Root) signed(req Request, raw []byte, keys source.Keys) (p model.Package, keep int, err error) {
+	d, next, err := r.verify(raw, keys)
+	if err != nil {
+		return p, 0, err
 	}
 	for _, binding := range next.Releases {
 		if idOf(binding) == req.id {

@@ -6,6 +6,7 @@ import (
 
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -89,6 +90,8 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 	// candidate has the primary's current data, and could lose the replica's extra writes.
 	behind := slices.ContainsFunc(a.decision.Waits, func(w model.Wait) bool { return w.Code == "primary-behind" })
 	switch room := upgrade.Room(a.c.State, a.taken, move.Node); {
+	case operation.ChangesClaims(move) && move.Kind != model.MoveMajor && len(a.decision.Steps)+len(a.decision.Moves) > 0:
+		return nil // it was judged without them, so the next pass decides again
 	case move.Kind == model.MoveBeginPassage && !room.Open(): // Apply asks this even of a node that is down
 		return wait(room.Code, move.Node, "the update of %s is waiting: %s", a.c.Name(move.Node), room.Reason)
 	case move.Kind == model.MoveBeginPassage && move.Part == model.PartAgents && a.hostRequest:
@@ -108,8 +111,8 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 // admitStep adds a step to the decision unless it is running, or returns why it must wait.
 func (a *admission) admitStep(st model.Step) *model.Wait {
 	node := a.c.Name(st.Node)
-	if a.c.State.Major.Excludes(st) {
-		return wait("major-upgrade", st.Node, "operation %s on %s is waiting for the major upgrade", st.Op, node)
+	if op := operation.ExcludesStep(&a.c.State, st); op != nil {
+		return wait(op.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, op.Explain(&a.c.State, st.Node))
 	}
 	if op := cmp.Or(a.busy[laneOf(st)], a.busy[affectedLane(st)]); op == st.Op {
 		return nil

@@ -229,7 +229,7 @@ func (s backupSchedule) healthyWorkers() []backupWorker {
 	c := s.c
 	workers := slices.DeleteFunc(backupWorkers(c), func(w backupWorker) bool {
 		_, requested := c.State.NodeRequests[w.ID()]
-		return requested
+		return requested || w.InTurn
 	})
 	isDown := func(w backupWorker) bool { return w.Down != "" }
 	if c.State.Standby == nil {

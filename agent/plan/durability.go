@@ -102,12 +102,16 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !observed || in.SyncReplicas == committed {
 		return
 	}
-	changing := c.Steps.AnyOpen(func(st *model.Step) bool {
-		return st.Node == n.ID() && (st.Op == model.OpSync || st.Op == model.OpConfigure)
-	})
-	if in.SyncReplicas < committed || !changing && replication.CaughtUpReplicas(c) >= in.SyncReplicas {
+	if in.SyncReplicas < committed || !isSyncChanging(c) && replication.CaughtUpReplicas(c) >= in.SyncReplicas {
 		commitSync(c, p, in.SyncReplicas, nil)
 	}
+}
+
+// isSyncChanging reports whether an open step may change which replicas the primary waits for.
+func isSyncChanging(c *facts.Cluster) bool {
+	return c.Steps.AnyOpen(func(st *model.Step) bool {
+		return st.Node == c.State.Primary.Node && (st.Op == model.OpSync || st.Op == model.OpConfigure)
+	})
 }
 
 // commitSyncSet keeps State.Asynchronous in line with the replicas that the primary waits for. A
@@ -135,7 +139,7 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 			excluded = append(excluded, n.ID())
 		}
 	}
-	if in.SyncReplicas == s.Primary.SyncReplicas && !slices.Equal(excluded, s.Asynchronous) {
+	if in.SyncReplicas == s.Primary.SyncReplicas && !slices.Equal(excluded, s.Asynchronous) && (excluded == nil || !isSyncChanging(c)) {
 		commitSync(c, p, in.SyncReplicas, excluded)
 	}
 }

@@ -61,7 +61,7 @@ func whyFailbackPostponed(c *facts.Cluster) string {
 	case held:
 		return "rollouts are paused"
 	case s.Rollout.Open() || s.Stale() || s.Restore.Open() || s.Scheduled != nil || len(s.NodeRequests) > 0 ||
-		c.Steps.AnyOpen(func(*model.Step) bool { return true }):
+		len(s.Turns) > 0 || s.Pass.Open() || c.Steps.AnyOpen(func(*model.Step) bool { return true }):
 		return "another operation is in progress or scheduled"
 	case c.Elapsed(s.Primary.Since) < failbackAfter || slices.ContainsFunc(c.Serving, unstable):
 		return "all nodes must first be healthy under the same primary for 5 minutes"

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -37,7 +38,7 @@ func (f failover) askForPositions(p *proposal) {
 }
 
 func (f failover) isSurveyed(n upgrade.Node) bool {
-	return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" && !f.c.State.Major.Holds(n.ID()) &&
+	return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" && !f.c.IsClaimed(n.ID(), operation.Database) &&
 		!(n.Primary && f.skipsOldPrimary)
 }
 

@@ -36,6 +36,10 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 				n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why)
 		}
 	}
+	if keepsRoleInTurn(c) {
+		return nil, wait("turn", n.ID(), "the primary %s is down during its host's turn, whose outage was accepted; "+
+			"to allow a failover, run `ferryman hosts cancel %[1]s`", n.Name())
+	}
 	if suspended := c.State.FailoverSuspension(c.Now); suspended != "" {
 		return nil, wait("flapping", n.ID(), "the primary %s has failed (%s), but %s; find the cause, then "+
 			"run `ferryman failover` to allow the next one", n.Name(), failure, suspended)

@@ -111,6 +111,9 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 	if ok && successor.NeedsOldPrimaryToCommit(c, to.ID()) { // no agent would start it again
 		ok, name, why = false, "", "commits would block without "+n.Name()+" as a synchronous replica"
 	}
+	if keepsRoleInTurn(c) {
+		ok, name, why = false, "", "it keeps the primary role during its host's turn"
+	}
 	switch {
 	case ok && c.LeaseEnforced():
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),

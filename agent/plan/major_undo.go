@@ -23,7 +23,7 @@ func (m major) reserveService() model.ServiceStatus {
 func (m major) keepReserve(p *proposal, n upgrade.Node) {
 	c, svc := m.c, m.reserveService()
 	switch {
-	case !n.View.Reachable || n.Member.Want != model.WantActive:
+	case !n.View.Reachable || n.Member.Want != model.WantActive || c.State.Turns[n.ID()].Phase == model.TurnGranted:
 	case m.Nodes[n.ID()] == model.StageHalted:
 		// Wait for the primary to create the replication slots, unless an undo may go without it.
 		if health.PrimaryHealthy(c) || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {

@@ -36,7 +36,7 @@ func resize(c *facts.Cluster, p *proposal) {
 	hosts, nodes := c.Serving, census{}
 	if c.HasRoles() {
 		hosts, nodes.roles = topology.Hosts(c), nextTopology(c).missing
-	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.State.Major.IsReserve(n.ID()) }); reserve != nil {
+	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.IsClaimed(n.ID(), operation.Service) }); reserve != nil {
 		hosts = append(slices.Clone(hosts), *reserve)
 	}
 	for _, n := range hosts {
@@ -169,6 +169,8 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 			"run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
 	case len(c.Updates()) > 0 || health.RoleChange(c) != "":
 		postpone("", "a %s is in progress", cmp.Or(health.RoleChange(c), "node update"))
+	case c.State.ActiveTurn() != "":
+		postpone(c.State.ActiveTurn(), "%s", operation.ExplainTurn(&c.State))
 	case down != nil:
 		postpone(down.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", down.Name(), down.Down)
 	case serverChooses && staying != nil:

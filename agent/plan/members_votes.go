@@ -6,6 +6,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/layout"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -92,7 +93,7 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 		return
 	}
 	surplus := slices.MaxFunc(followers, func(a, b upgrade.Node) int {
-		return cmp.Or(s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
+		return cmp.Or(layout.Number(a.InTurn)-layout.Number(b.InTurn), s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
 	})
 	if gate := upgrade.WithoutVote(c.Nodes, surplus.ID()); !gate.Open() {
 		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s; start the other voters' agents", surplus.Name(), gate.Reason)

@@ -11,6 +11,7 @@
 package plan
 
 import (
+	"slices"
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
@@ -38,7 +39,7 @@ func Next(s model.State, v model.View, now time.Time) model.Decision {
 		var p proposal
 		r.propose(c, &p)
 		a.admit(r.name, p)
-		if a.hasMove(model.MoveMajor) { // it changes which rules may run, so the next pass asks them
+		if slices.ContainsFunc(a.decision.Moves, operation.ChangesClaims) { // the next pass asks the others
 			break
 		}
 	}
@@ -87,6 +88,7 @@ var rules = []rule{
 	{model.RuleResume, superviseSteps, bookkeeping, always},
 	{model.RulePrimary, runScheduledSwitchover, ordinary, always},
 	{model.RuleRepair, runNodeRequests, ordinary, always},
+	{model.RuleHosts, runTurns, bookkeeping, always},
 	{model.RuleMembers, manageTopology, ordinary, always},
 	{model.RuleRepair, applyTopology, ordinary, always},
 	{model.RuleRepair, repairServices, finishing, always},
@@ -94,6 +96,8 @@ var rules = []rule{
 	{model.RuleMembers, manageMembers, ordinary, always},
 	{model.RuleUpgrade, runRollout, ordinary, always},
 	{model.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
+	{model.RuleShutdown, runShutdown, bookkeeping, always},
+	{model.RuleHosts, startHostTasks, ordinary, always},
 	{model.RuleUpkeep, runUpkeep, ordinary, always},
 	{model.RuleBackup, runBackups, operation.Backup, always},
 	{model.RuleResume, reportFreeze, evenFrozen, operation.Freeze},

@@ -4,6 +4,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -36,7 +37,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		p.move(*begin)
 	case c.State.Switchover != nil:
 		runSwitchover(c, p)
-	case restoreHoldsServices(c), c.State.Major.Holds(n.ID()) && n.View.Reachable:
+	case restoreHoldsServices(c), c.IsClaimed(n.ID(), operation.Database) && n.View.Reachable:
 	default:
 		restorePrimary(c, p, n)
 		recordHistory(c, p, n)

@@ -31,6 +31,10 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		}
 		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; %s",
 			n.Name(), c.UnreachableFor(n).Round(time.Second), outlook)
+	case !n.View.Reachable && c.AutomaticFailover() && c.View.Voters() >= 3: // as after a shutdown
+		p.wait("primary-lost", n.ID(), "the primary %s is unreachable, and automatic failover is not active until it "+
+			"has accepted writes; bring its host back, or make sure that it accepts no writes and run "+
+			"`ferryman failover --primary-is-dead`", n.Name())
 	case !n.View.Reachable:
 		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
 			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())

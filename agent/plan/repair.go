@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -59,7 +60,7 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 
 // repairService proposes the next operation that a service needs.
 func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
-	if c.State.Major.Holds(n.ID()) {
+	if c.IsClaimed(n.ID(), operation.Database) || c.IsClaimed(n.ID(), operation.Processes) && !svc.Instance.Running {
 		return
 	}
 	var goal model.Goal
@@ -92,7 +93,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 		followSource(c, p, n, svc)
 	case next.Done && svc.Traits.Primaries == 1 && c.State.Primary.Epoch == 0:
 		createDatabase(c, p, n, svc)
-	case next.Done:
+	case next.Done, next.Op == model.OpUndrain && staysDrained(c, n):
 	case next.Switchover:
 		switchOverForRepair(c, p, n, goal.Target)
 	case next.Wait != "":

@@ -10,6 +10,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -183,7 +184,7 @@ func (r restore) prepare(p *proposal) {
 func (r restore) workers() []backupWorker {
 	workers := slices.DeleteFunc(backupWorkers(r.c), func(w backupWorker) bool {
 		goal := targetOf(r.c, w.Node, w.Service)
-		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.State.Major.Holds(w.ID()) && (!r.Bootstrap || w.Service.Up())
+		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.IsClaimed(w.ID(), operation.Database) && (!r.Bootstrap || w.Service.Up())
 		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})
 	// The chosen node becomes the primary, so order the replicas by failover priority.

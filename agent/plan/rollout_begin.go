@@ -96,7 +96,7 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []model.Step)
 	if change := health.RoleChangeBeforeUpdates(c); change != "" {
 		return wait(change, "", "the rollout is waiting for the %s to finish", change)
 	}
-	return cmp.Or(whyBackupsHoldRollout(c, r), awaitNodeRequests(c))
+	return cmp.Or(whyBackupsHoldRollout(c, r), awaitNodeRequests(c), awaitHosts(c))
 }
 
 // check returns why u may not begin, or nil, and whether the units after it must wait too.

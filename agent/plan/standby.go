@@ -8,6 +8,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/rules/election"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -34,7 +35,7 @@ func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
 	for n, svc := range facts.Services(c.Serving) {
 		in := svc.Instance
 		follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
-		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) && !c.State.Major.Holds(n.ID()) {
+		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) && !c.IsClaimed(n.ID(), operation.Database) {
 			nodes = append(nodes, standbyNode{*n, *svc})
 		}
 	}

@@ -80,7 +80,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
 		return "", nil, nil
 	}
-	if svc := c.PrimaryService(); sw.By == byRollout && upgrade.RestartsInPlace(c.Policy, svc) {
+	if svc := c.PrimaryService(); (sw.By == byRollout || sw.By == byTurn) && upgrade.RestartsInPlace(c.Policy, svc) {
 		return "it would now lose " + svc.Instance.Unreplicated[0], nil, nil
 	}
 	if why := successor.StandingBlocker(c, sw.From); why != "" {

@@ -7,6 +7,7 @@ import (
 
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 
@@ -35,9 +36,7 @@ func batch(next func(model.State, model.View, time.Time) model.Decision,
 	for range maxRounds {
 		b.left = nil
 		d = next(b.after, v, now)
-		// Apply runs transitions before steps, so a new upgrade phase could forbid earlier steps.
-		entersPhase := slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveMajor })
-		if entersPhase && len(b.cmd.Steps) > 0 || !b.add(d) {
+		if slices.ContainsFunc(d.Moves, operation.ChangesClaims) && len(b.cmd.Steps) > 0 || !b.add(d) {
 			break
 		}
 	}

@@ -44,20 +44,20 @@ func (t *term) operate(s model.State) {
 		*busy = true
 		ctx, cancel := context.WithCancel(t.ctx)
 		t.operating[st.ID] = cancel
-		job := operation{step: st, member: s.Members[st.Node], inherited: st.Since.Before(t.began)}
+		job := leaderStep{step: st, member: s.Members[st.Node], inherited: st.Since.Before(t.began)}
 		t.owned.Go(func() { t.carryOut(ctx, job) })
 	}
 }
 
-// operation is a step that the leader runs, with the context that it needs.
-type operation struct {
+// leaderStep is a step that the leader runs, with the context that it needs.
+type leaderStep struct {
 	step   model.Step
 	member model.Member
 	// inherited reports that the step was committed before this node became leader.
 	inherited bool
 }
 
-func (t *term) carryOut(ctx context.Context, op operation) {
+func (t *term) carryOut(ctx context.Context, op leaderStep) {
 	began := time.Now()
 	o := model.Outcome{Step: op.step.ID, Status: model.StatusDone, Began: began}
 	err := t.operation(ctx, op)
@@ -97,7 +97,7 @@ func isTransient(op model.Op, err error) bool {
 }
 
 // operation runs one attempt of op. It is idempotent: it succeeds if the goal is already met.
-func (t *term) operation(ctx context.Context, op operation) (err error) {
+func (t *term) operation(ctx context.Context, op leaderStep) (err error) {
 	st, id := op.step, string(op.step.Node)
 	switch st.Op {
 	case model.OpAdmit:
@@ -195,7 +195,7 @@ func (t *term) awaitStepDown(ctx context.Context) error {
 }
 
 // sendHostRequest sends a host request to the api-server, without retrying.
-func (t *term) sendHostRequest(ctx context.Context, op operation) error {
+func (t *term) sendHostRequest(ctx context.Context, op leaderStep) error {
 	if t.Hosts == nil {
 		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", model.ErrUnsupported)
 	}

@@ -342,7 +342,8 @@ func urgent(d model.Decision) (actions []any) {
 		}
 	}
 	for _, m := range d.Moves {
-		if m.Kind != model.MoveBeginPassage && m.Kind != model.MoveEndPassage {
+		forTurn := m.Kind == model.MoveTurn || m.Kind == model.MoveEndTurn || strings.Contains(m.By, "turn")
+		if m.Kind != model.MoveBeginPassage && m.Kind != model.MoveEndPassage && !forTurn {
 			actions = append(actions, m)
 		}
 	}

@@ -94,6 +94,7 @@ func (w *world) endFaults() {
 	w.healBackups()
 	w.healRoles()
 	w.healMajors()
+	w.publishStopped(false)
 	if w.doc.NodeSettings != nil {
 		w.setSettings(nil) // neverPromote may be set on the only node with the data
 	}
@@ -158,7 +159,7 @@ func (w *world) unsettled() string {
 		return "a switchover is open"
 	}
 	if why := cmp.Or(w.failoverUnsettled(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled(),
-		w.majorUnsettled()); why != "" {
+		w.majorUnsettled(), w.hostsUnsettled()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

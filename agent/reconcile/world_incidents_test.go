@@ -162,7 +162,7 @@ func requests(rate int, scale func(*world) int, hasNode bool, kinds ...model.Req
 
 // drawIncidents chooses the incidents of the current turn.
 func (w *world) drawIncidents() {
-	for _, t := range w.possibleIncidents() {
+	for _, t := range w.withHostIncidents(w.possibleIncidents()) {
 		if w.rng.IntN(100*10_000) >= t.rate*t.scale(w) {
 			continue
 		}
@@ -199,7 +199,7 @@ func (w *world) injectIncidents() {
 
 // findIncidentType returns nil for an unknown name.
 func findIncidentType(name string) *incidentType {
-	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes} {
+	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes, hostIncidentTypes} {
 		if i := slices.IndexFunc(types, func(t incidentType) bool { return t.name == name }); i >= 0 {
 			return &types[i]
 		}

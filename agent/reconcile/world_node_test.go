@@ -39,6 +39,7 @@ type simNode struct {
 	agentReleases
 	hostServices
 	portState
+	hostWork
 }
 
 type runningStep struct {
@@ -98,6 +99,7 @@ func (n *simNode) stopDB() {
 
 func (n *simNode) crashHost() {
 	n.alive, n.db.stopped, n.db.begun = false, false, false
+	n.boots, n.token = n.boots+1, ""
 	n.crashAgent()
 	n.stopDB()
 }
@@ -229,6 +231,10 @@ func (w *world) effect(n *simNode, st model.Step) (res model.Result, fail string
 	d := &n.db
 	if st.Args.Backup != nil {
 		res, fail = w.backupEffect(n, st)
+		return res, fail, false
+	}
+	if st.Op.IsHostTask() || st.Rule == model.RuleShutdown {
+		res, fail = w.hostEffect(n, st)
 		return res, fail, false
 	}
 	if st.Args.Major != nil {

@@ -48,7 +48,7 @@ func (w *world) answerWaits() {
 	w.answerFailoverWait()
 	for _, x := range w.decision.Waits {
 		switch {
-		case w.hasMajors && w.answerMajorWait(x):
+		case w.hasMajors && w.answerMajorWait(x), w.answerHostWait(x):
 			return
 		case x.Code == "paused":
 			w.request(model.Request{Kind: model.RequestResume})

@@ -277,6 +277,7 @@ func (w *world) status(n *simNode) model.NodeStatus {
 	w.showNetwork(n, &st.Services[0])
 	n.showUpkeep(&st.Services[0])
 	w.showBackups(n, &st)
+	w.showHost(n, &st)
 	w.showMajor(n, &st.Services[0])
 	return st
 }

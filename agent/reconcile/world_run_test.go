@@ -109,7 +109,9 @@ func toTry() []string {
 
 func runWorld(seed uint64, verbose bool, plant bug) (w *world, err error) {
 	w = newWorld(seed)
-	w.verbose, w.plant = verbose, plant
+	if w.verbose, w.plant = verbose, plant; *worldHosts {
+		w.enableHostWork()
+	}
 	return w, catchViolation(w.runRandomly)
 }
 

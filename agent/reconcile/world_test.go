@@ -35,6 +35,7 @@ type world struct {
 	turns, faultyTurns int
 
 	controls       bool     // the world has node requests, pauses and upkeep
+	hasHostWork    bool     // it has turns and stops of the whole cluster
 	promotedByHand *simNode // during the current pause
 	source         *simNode // the other site of a standby cluster
 
@@ -193,6 +194,7 @@ func (w *world) commit(c state.Command) bool {
 	w.noteUpdates(before)
 	w.checkPause(before)
 	w.checkUpkeep(before)
+	w.checkHostWork(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
 		w.noteLossEvent(e)
@@ -443,6 +445,7 @@ func (w *world) turn(step time.Duration) {
 	w.runTimers()
 	w.runDisks()
 	w.runReserve()
+	w.runCommands()
 	w.write()
 	if w.faults {
 		w.enableBackups()

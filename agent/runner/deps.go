@@ -64,6 +64,9 @@ type Service struct {
 	// Mark durably records a fence, so that no promotion at this or an older epoch succeeds. It is
 	// nil if the engine has no marker.
 	Mark func(epoch uint64) error
+	// KeepStopped durably records whether the service must stay stopped when its host boots. It may
+	// be nil.
+	KeepStopped func(stopped bool) error
 	// Killed returns why the guard killed the process that exited at the given time, or "". It is
 	// nil without a guard.
 	Killed func(ended time.Time) string
@@ -101,6 +104,9 @@ type Deps struct {
 	PlansUpkeep func() bool
 	// ManagerIsBusy reports whether the package manager is changing packages. Nil means never.
 	ManagerIsBusy func() bool
+	// StartHostTask starts the root unit for an operation on the host. Nil means that there is
+	// none.
+	StartHostTask func(context.Context, model.Op) error
 	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
 	// means that there are no backups. Arguments without a repository select the cluster's own.
 	Repository func(model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)

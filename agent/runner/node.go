@@ -141,3 +141,11 @@ func (r *Runner) depart(ctx context.Context, s model.Step) (effect, error) {
 		then: func() { r.deps.Exit(why) },
 	}, nil
 }
+
+// startHostTask has root begin work on the host.
+func (r *Runner) startHostTask(ctx context.Context, op model.Op) error {
+	if r.deps.StartHostTask == nil {
+		return fmt.Errorf("%s: this agent does not manage its host: %w", op, model.ErrUnsupported)
+	}
+	return r.deps.StartHostTask(ctx, op)
+}

@@ -60,7 +60,13 @@ func (r *Runner) attempt(ctx context.Context, s model.Step, doubt error) (effect
 	if s.Args.Backup != nil {
 		return r.backup(ctx, s)
 	}
+	if err := r.allowStart(s); err != nil {
+		return effect{}, err
+	}
 	r.deps.Before(ctx, s)
+	if s.Op.IsHostTask() {
+		return effect{}, r.startHostTask(ctx, s.Op)
+	}
 	if s.Args.Major != nil {
 		return r.major(ctx, s)
 	}
@@ -96,6 +102,10 @@ func (r *Runner) attempt(ctx context.Context, s model.Step, doubt error) (effect
 			return effect{result: model.Result{Blockers: why}}, fmt.Errorf("cannot stop %s now: %s", w.svc.Slot, why[0])
 		}
 		return effect{}, w.stop(ctx)
+	case model.OpCheckShutdown:
+		return w.checkShutdown(ctx)
+	case model.OpShutdown:
+		return effect{}, w.shutDown(ctx)
 	case model.OpVerify:
 		return w.verify(ctx, s.Args)
 	case model.OpFence:

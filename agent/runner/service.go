@@ -254,12 +254,22 @@ func (w *watcher) checkpoint(ctx context.Context) error {
 
 // stop stops the unit and waits until all of its processes have exited. The planner has already
 // decided that stopping is allowed.
-func (w *watcher) stop(ctx context.Context) error {
+func (w *watcher) stop(ctx context.Context) error { return w.stopWith(ctx, w.engineStop()) }
+
+// engineStop returns the engine's own way to stop its server, or nil.
+func (w *watcher) engineStop() func(context.Context) error {
+	if engine, ok := w.svc.Engine.(dbhooks.Stopper); ok {
+		return engine.Stop
+	}
+	return nil
+}
+
+func (w *watcher) stopWith(ctx context.Context, stopServer func(context.Context) error) error {
 	if err := w.checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot stop %s safely, so it keeps running: %w", w.svc.Slot, err)
 	}
-	if engine, ok := w.svc.Engine.(dbhooks.Stopper); ok {
-		if err := engine.Stop(ctx); err != nil {
+	if stopServer != nil {
+		if err := stopServer(ctx); err != nil {
 			return fmt.Errorf("cannot stop %s: %w", w.svc.Slot, err)
 		}
 	}

@@ -103,7 +103,11 @@ func (w *watcher) restartWithoutLeader(ctx context.Context) {
 
 // isOnHold reports whether the operator has stopped repairs, or the node is leaving its cluster.
 func (r *Runner) isOnHold() bool {
-	return r.deps.Paused() || r.deps.State != nil && r.deps.State().Frozen != nil || r.departing.Load()
+	var s model.State
+	if r.deps.State != nil {
+		s = r.deps.State()
+	}
+	return r.deps.Paused() || s.Frozen != nil || s.Shutdown.KeepsStopped() || r.departing.Load()
 }
 
 func (w *watcher) startUnplanned(ctx context.Context) error {

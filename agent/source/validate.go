@@ -70,6 +70,11 @@ func check(d model.Document) []Problem {
 	c.nodeSettings(d)
 	c.backups(d)
 	c.standby(d)
+	c.oneOf("hosts.reboot", string(d.Hosts.Reboot), string(model.RebootAuto), string(model.RebootAlways), string(model.RebootNever))
+	c.refuse(d.Hosts.Timeout != 0 && d.Hosts.Timeout.Std() < time.Minute, "hosts.timeout", "is %s; expected at least 1m", d.Hosts.Timeout)
+	for i, name := range d.Hosts.Exclude {
+		c.name(fmt.Sprintf("hosts.exclude[%d]", i), name)
+	}
 	return c.problems
 }
 

@@ -108,7 +108,7 @@ func TestMajorUpgradeRefusals(t *testing.T) {
 	stepRow := func(in string, op model.Op, node, want string) row {
 		return row{string(op) + " on " + node + " when " + in, m[in], majorStep(m[in], op, node), want}
 	}
-	const undue, held = "does not need this operation", "in charge of the node's database"
+	const undue, held = "does not need this operation", "has yet to deal with the data"
 	try(t, []row{
 		{"begin in format 3", old, begin, "older agent"},
 		{"begin without a rollout", m["idle"], begin, "no rollout of a higher major version"},

@@ -2,6 +2,7 @@ package state
 
 import (
 	"ferryman/agent/state/internal/backups"
+	"ferryman/agent/state/internal/hosts"
 	"ferryman/agent/state/internal/major"
 	"ferryman/agent/state/internal/majorundo"
 	"ferryman/agent/state/internal/members"
@@ -65,6 +66,19 @@ func applyMove(tx *txn.Tx, t model.Transition) error {
 		return endHolds(tx)
 	case model.MoveEndNodeRequest:
 		return noderequests.End(tx, t.Node, t.Reason)
+	case model.MoveTurn:
+		return hosts.MoveTurn(tx, t)
+	case model.MoveEndTurn:
+		return hosts.EndTurn(tx, t)
+	case model.MoveHaltHosts:
+		if tx.State.Format < model.FormatHosts {
+			return txn.Refuse("an older agent in this cluster does not support work on hosts")
+		}
+		hosts.Halt(tx, t.Node, t.Reason)
+	case model.MoveEndPass:
+		return hosts.EndPass(tx)
+	case model.MoveShutdown:
+		return hosts.MoveShutdown(tx, t)
 	case model.MoveRunSchedule:
 		return primary.RunSchedule(tx, t.Node)
 	case model.MoveDropSchedule:

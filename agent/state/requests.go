@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/agent/state/internal/backups"
+	"ferryman/agent/state/internal/hosts"
 	"ferryman/agent/state/internal/major"
 	"ferryman/agent/state/internal/majorundo"
 	"ferryman/agent/state/internal/members"
@@ -23,12 +24,17 @@ import (
 // applyRequest applies an operator's request and records it as an event.
 func applyRequest(tx *txn.Tx, r model.Request) error {
 	err := dispatchRequest(tx, r)
-	if err == nil && r.Kind != model.RequestMaintain && r.Kind != model.RequestUseToken &&
-		r.Kind != model.RequestToken && r.Kind != model.RequestAdmit && r.Kind != model.RequestNote {
+	if err == nil && !slices.Contains(unannounced, r.Kind) {
 		tx.Event("request", model.EventRequested, "", 0, false,
 			"%s requested %s%s", r.By, describeRequest(r), upgrade.Detail(r.Reason))
 	}
 	return err
+}
+
+// unannounced lists the requests that cause no event, or only events of their own.
+var unannounced = []model.RequestKind{
+	model.RequestMaintain, model.RequestUseToken, model.RequestToken, model.RequestAdmit, model.RequestNote,
+	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn,
 }
 
 // commandNames maps request kinds to the commands that make them, where the two differ.
@@ -56,6 +62,9 @@ var commandNames = map[model.RequestKind]string{
 	model.RequestCancelRestore:      "restore --cancel",
 	model.RequestUndoMajor:          "rollout undo --major",
 	model.RequestReleaseReserve:     "rollout release-reserve",
+	model.RequestCancelTurn:         "hosts cancel",
+	model.RequestContinueHosts:      "hosts continue",
+	model.RequestAbortHosts:         "hosts abort",
 }
 
 // describeRequest returns a request as an operator would have typed it.
@@ -63,6 +72,9 @@ func describeRequest(r model.Request) string {
 	words := cmp.Or(commandNames[r.Kind], string(r.Kind))
 	if r.Second {
 		words += " --second"
+	}
+	if r.Turn.AcceptOutage {
+		words += " --accept-outage"
 	}
 	if object := cmp.Or(r.Node, r.Release, r.Owner); object != "" && r.At.IsZero() && r.Kind != model.RequestManage {
 		words += " " + object
@@ -84,6 +96,7 @@ func advise(tx *txn.Tx, kind model.RequestKind, effect string) string {
 var needMember = []model.RequestKind{
 	model.RequestSwitchover, model.RequestReinit, model.RequestRestartNode, model.RequestCancelReinit,
 	model.RequestCancelRestart, model.RequestAdopt, model.RequestLeave, model.RequestMaintain, model.RequestNote,
+	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn, model.RequestCancelTurn,
 }
 
 func dispatchRequest(tx *txn.Tx, r model.Request) error {
@@ -105,6 +118,18 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		return noderequests.Cancel(tx, m, r, model.RequestReinit)
 	case model.RequestCancelRestart:
 		return noderequests.Cancel(tx, m, r, model.RequestRestartNode)
+	case model.RequestTurn:
+		return hosts.RequestTurn(tx, m, r)
+	case model.RequestAdvanceTurn:
+		return hosts.AdvanceTurn(tx, m, r)
+	case model.RequestEndTurn:
+		return hosts.GiveBack(tx, m, r)
+	case model.RequestCancelTurn:
+		return hosts.CancelTurn(tx, m, r)
+	case model.RequestContinueHosts:
+		return hosts.Continue(tx, r)
+	case model.RequestAbortHosts:
+		return hosts.AbortPass(tx, r)
 	case model.RequestAdopt:
 		switch {
 		case tx.State.Primary.Epoch > 0:

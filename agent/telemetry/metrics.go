@@ -158,6 +158,7 @@ func (p *page) led(r model.Report) {
 	p.backups(r)
 	p.nodes(r)
 	p.topology(r)
+	p.hosts(r)
 	counts := map[model.Wait]int{}
 	for _, w := range r.Decision.Waits {
 		counts[model.Wait{Rule: w.Rule, Code: w.Code}]++

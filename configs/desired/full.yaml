@@ -154,6 +154,25 @@ rollout:
 # Pauses rollouts before the next node. Repairs continue.
 paused: false
 
+# Stops all databases, and keeps them stopped across reboots.
+stopped: false
+
+# The hosts' operating systems. Each host runs the program that its root has installed as
+# /etc/ferryman/host-update.
+hosts:
+  # Increasing this number updates the hosts one at a time, the primary last.
+  generation: 0
+  # When a pass reboots a host: auto (the default, if the host needs it), always or never.
+  reboot: auto
+  # Also reboots hosts that need it without a pass, within rollout.windows.
+  rebootWhenNeeded: false
+  # Consents in advance to an outage that the cluster cannot avoid while a host is down.
+  acceptOutage: false
+  # How long a host may take until it is healthy again. Defaults to 1h.
+  timeout: 1h
+  # Nodes on whose hosts Ferryman starts no work.
+  #exclude: [n3]
+
 # Settings of individual nodes, by node name.
 nodeSettings:
   n1:

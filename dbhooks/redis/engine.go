@@ -204,6 +204,18 @@ func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Re
 	}
 }
 
+// CheckShutdown implements dbhooks.ShutdownChecker.
+func (e *Engine) CheckShutdown(ctx context.Context) (losses []string, err error) {
+	err = e.server.WhileRunning(ctx, func(_ *local.Conn, in info.Fields) error {
+		loss, err := e.persistence.LostByShutdown(in)
+		if loss != "" && in.Master() {
+			losses = append(losses, loss)
+		}
+		return err
+	})
+	return losses, err
+}
+
 // reconfigure wraps configure so that the data stay on disk when appendonly changes.
 func (e *Engine) reconfigure(ctx context.Context, args model.Args) (model.Result, error) {
 	if !aof.Wanted(args.Parameters) {

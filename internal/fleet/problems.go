@@ -31,6 +31,8 @@ var operatorWaits = map[string]string{
 	"major-approval": "ferryman rollout status", "put-back": "", "redistribution": "ferryman restart",
 	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
 	"primary-isolated": "ferryman failover", "two-voters": "", "unprotected-writes": "", "unsaved": "",
+	"hosts-halted": "ferryman hosts continue", "hosts-not-enabled": "", "shutdown-refused": "",
+	"turn-consent": "ferryman hosts status", "turn-overdue": "ferryman hosts status",
 }
 
 type findings []Problem
@@ -50,6 +52,9 @@ func problems(r model.Report, s Summary) []Problem {
 	}
 	f.rollout(s.Rollout)
 	f.major(r)
+	if work := render.HostWork(r); work != "" {
+		f.add(HealthBusy, "hosts", r.State.NodeName(r.State.ActiveTurn()), work, "ferryman hosts status")
+	}
 	f.state(r)
 	for _, m := range members(r) {
 		f.node(r, m)
@@ -83,7 +88,7 @@ func (f *findings) writes(w model.Writes, r model.Report) {
 	switch {
 	case w.Status == model.WritesAvailable, w.Code == model.CodeStandby:
 		return
-	case w.Code == "switchover", w.Code == "major-upgrade" && isPlannedDowntime(r):
+	case w.Code == "switchover", w.Code == model.CodeStopped, w.Code == "major-upgrade" && isPlannedDowntime(r):
 		health = HealthBusy
 	case w.Code == model.CodeReadOnlyDefault:
 		health = HealthWarning
@@ -190,7 +195,7 @@ func (f *findings) attention(r model.Report) {
 			continue
 		case code == "quarantined": // it outlasts the failed rollout, and needs no action
 			continue
-		case code == "quorum" && r.State.Rollout.Open() && len(r.State.Rollout.Passages) > 0:
+		case code == "quorum" && (r.State.Rollout.Open() && len(r.State.Rollout.Passages) > 0 || r.State.ActiveTurn() != ""):
 			continue // an unplanned absence is reported for its node
 		case code == "rollout-paused" && r.State.Rollout.Open(), strings.HasPrefix(code, "backup"):
 			continue // reported with the rollout or the backups
@@ -206,7 +211,7 @@ func (f *findings) attention(r model.Report) {
 // the changes that suspend it briefly.
 func failoverInactive(r model.Report) bool {
 	s := r.State
-	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open()
+	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open() && s.Shutdown == nil
 	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && r.View.Voters() >= 3
 	return steady && !active && s.FailoverMode() == model.FailoverAutomatic
 }
@@ -218,6 +223,8 @@ func nodeFault(r model.Report, m model.Member) (fault string, planned bool) {
 	if r.State.Rollout != nil {
 		_, planned = r.State.Rollout.Passages[m.ID]
 	}
+	t := r.State.Turns[m.ID]
+	planned = planned || r.State.Shutdown != nil || (t.Away() || t.Drains()) && t.Failure == ""
 	held := render.MajorNodeState(r.State, m.ID)
 	switch _, absent := r.View.UnplannedAbsence(&r.State, m.ID, r.Time); {
 	case absent:

@@ -18,6 +18,7 @@ const (
 	ndbCode      = `ndb `
 	postgresCode = `postgres|patroni `
 	redisCode    = `redis|sentinel `
+	turnCode     = `/turns?[/._]|hosts|shutdown `
 )
 
 // The suites that several stages share.
@@ -202,6 +203,7 @@ var table = []stage{
 		tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
 	{name: "Redis on hosts", covers: redisCode + hostCode, suite: hosts(3), split: true, needs: "s3",
 		tests: "RedisGuide QuickStartAdoptsRedis RedisAdoptionUnderWrites RedisBackupsOnHosts"},
+	{name: "Redis turns on hosts", covers: redisCode + turnCode, suite: hosts(3), tests: "RedisHostsTakeTurns"},
 	{name: "Redis host faults", covers: redisCode + failoverCode, suite: hosts(3), tests: "RedisRandom",
 		env: hostFaults + ",lose-packets,force-failover"},
 
@@ -237,6 +239,7 @@ var table = []stage{
 		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^a-m]$"},
 	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
 		tests: "PostgreSQLUpgradesOnHosts", env: long},
+	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom"},
 	{name: "PostgreSQL backups on hosts", covers: postgresCode + backupCode, suite: postgresHosts, split: true, needs: "s3",
 		tests: "PostgreSQLBackupsOnHosts PostgreSQLBackupFaultsOnHosts PostgreSQLDisasterRecoveryOnHosts"},
@@ -262,6 +265,7 @@ var table = []stage{
 	{name: "NDB adoption on hosts", covers: ndbCode + hostCode, suite: ndbHosts(3), tests: "NDBAdoption"},
 	{name: "NDB on four hosts", covers: ndbCode + agentCode, suite: ndbHosts(4), split: true, needs: "ndb-restore s3",
 		tests: "NDBGuide NDBBadInput NDBFailures NDBUpgradeWithNodesKilled NDBRestore"},
+	{name: "NDB turns on hosts", covers: ndbCode + turnCode, suite: ndbHosts(4), tests: "NDBHostsTakeTurns"},
 	{name: "NDB on six hosts", covers: ndbCode + agentCode, suite: ndbHosts(6), split: true, tests: "NDBGrowth NDBReplacement"},
 	{name: "NDB host faults", covers: ndbCode + agentCode, suite: ndbHosts(4), tests: "NDBRandom", needs: "ndb-restore s3",
 		env: "FERRYMAN_ACTIONS=dns-outage,move-host,full-disk:2,read-only-disk"},

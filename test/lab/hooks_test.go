@@ -90,24 +90,24 @@ func (s postgresCluster) bootstrapWithHooks(t *testing.T) {
 	t.Helper()
 	s.bootstrapOlderVersion(t, aptInstall+"iputils-arping\n")
 	s.setDatabase(t, synchronous)
-	s.addHooks(t)
+	s.addHooks(t, "n1")
 }
 
-// addHooks installs PgBouncer and the hooks on a running cluster.
-func (s postgresCluster) addHooks(t *testing.T) {
+// addHooks installs PgBouncer on one host, and the hooks on a running cluster.
+func (s postgresCluster) addHooks(t *testing.T, poolerHost string) {
 	t.Helper()
 	example, err := os.ReadFile(filepath.Join("..", "..", "configs", "postgresql", "pgbouncer.ini"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	here := strings.NewReplacer("127.0.0.1 port=5000", virtualAddress, "= 127.0.0.1", "= ADDRESS")
-	s.run(t, "n1", aptInstall+"pgbouncer")
-	s.put(t, "n1", map[string]string{
+	s.run(t, poolerHost, aptInstall+"pgbouncer")
+	s.put(t, poolerHost, map[string]string{
 		"/etc/pgbouncer/pgbouncer.ini": here.Replace(string(example)),
 		"/etc/pgbouncer/userlist.txt": fmt.Sprintf("%q %q\n%q %q\n%[5]q %[5]q\n",
 			"postgres", ownerPassword, "pgbouncer", "its password", harness.VisitorRole),
 	})
-	s.run(t, "n1", "systemctl restart pgbouncer")
+	s.run(t, poolerHost, "systemctl restart pgbouncer")
 	address := guideBlocks(t, "availability/hooks.md", "Virtual IP")
 	pooler := guideBlocks(t, "availability/hooks.md", "PgBouncer")
 	for _, h := range labHosts {
@@ -116,7 +116,7 @@ func (s postgresCluster) addHooks(t *testing.T) {
   - on: [on_role_change, on_start, on_stop, on_check]
     run: /etc/ferryman/hooks/address ` + virtualAddress + `/24 eth0
   - on: [before_switchover, after_switchover, after_failover]
-    run: /etc/ferryman/hooks/pgbouncer postgresql://pgbouncer@n1:6432/pgbouncer
+    run: /etc/ferryman/hooks/pgbouncer postgresql://pgbouncer@` + poolerHost + `:6432/pgbouncer
 `})
 		s.runInSrv(t, h, address[1])
 		s.awaitHealthy(t)
@@ -175,8 +175,9 @@ func (s postgresCluster) removeVirtualIP(t *testing.T, _ *harness.Recorder) {
 	s.awaitVirtualIP(t, primary)
 }
 
-func (s postgresCluster) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
-	put := writerFor(t, addressOf("n1")+":6432")
+// writeThroughPgBouncer starts a client that must see no error until the test ends.
+func writeThroughPgBouncer(t *testing.T, host string) *harness.Application {
+	put := writerFor(t, addressOf(host)+":6432")
 	harness.Slow.Until(t, "a client writes through PgBouncer", put)
 	app := &harness.Application{Name: "PgBouncer", Errors: map[string]int{}}
 	var writing sync.WaitGroup
@@ -191,6 +192,11 @@ func (s postgresCluster) switchOverBehindPgBouncer(t *testing.T, _ *harness.Reco
 			time.Sleep(harness.WriteInterval)
 		}
 	})
+	return app
+}
+
+func (s postgresCluster) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
+	app := writeThroughPgBouncer(t, "n1")
 	var pauses harness.Series
 	for range max(2, figureRounds()) {
 		to, at := harness.Replicas(s.awaitHealthy(t))[0], time.Now()

@@ -75,7 +75,7 @@ func TestMajorUpgradeGuide(t *testing.T) {
 		"create table items (id int primary key, v vector(2))",
 		"insert into items select n, array[n, n] from generate_series(1, 200) n",
 		"create index on items using hnsw (v vector_l2_ops) tablespace ts")
-	g.addHooks(t)
+	g.addHooks(t, "n1")
 	g.visitor.Add(harness.PgBouncer(addressOf("n1") + ":6432"))
 	g.visitor.AwaitAll(t)
 	g.awaitBackups(t, "the first backup", hasBackup)

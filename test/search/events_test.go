@@ -101,7 +101,7 @@ func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool)
 func (c *cluster) powerOff(n int, d time.Duration) bool {
 	h := &c.hosts[n]
 	c.disturb(n)
-	if h.off, h.agentDown = true, true; d > 0 {
+	if h.off, h.agentDown, h.holder = true, true, (holder{}); d > 0 {
 		h.returns = c.now.Add(d)
 	}
 	for s := range c.on(n) {
@@ -145,7 +145,7 @@ func (c *cluster) lag(writes int, servers ...*server) bool {
 // The outcomes that a transient or lasting fault makes acceptable on any node. See disturb for the
 // additional ones on a node that a rollout has updated.
 const (
-	transient = mayFailOver
+	transient = mayFailOver | mayHaltHosts
 	lasting   = transient | mayNeedOperator
 )
 

@@ -134,7 +134,7 @@ func (x *explorer) advance(c *cluster, visit func(key) bool) ending {
 			c.failStalled("steps repeat without a delay")
 		case len(ready) > 0:
 			c.finish(ready[0])
-		case c.crashBadVersions():
+		case c.crashBadVersions(), c.runHolders():
 		case c.whyNotConverged() == "":
 			return converged
 		case quiet >= stallTime || repeats > maxRepeats:

@@ -22,6 +22,8 @@ func (c *cluster) checkCommit(before *model.State) {
 	}
 	c.checkReserve(before)
 	c.checkRollout(before)
+	c.checkTurns(before)
+	c.checkStopped(before)
 	if before.Failover == nil && c.state.Failover != nil && c.excuses&mayFailOver == 0 {
 		c.fail("a failover begins without cause", "%s", c.state.Failover.Why)
 	}
@@ -171,6 +173,8 @@ func (c *cluster) whyNotConverged() string {
 		return "a switchover is open"
 	case len(s.NodeRequests) > 0:
 		return "a request is pending"
+	case c.whyHostsUnfinished() != "":
+		return c.whyHostsUnfinished()
 	case s.Rollout.Open() || s.Stale():
 		return "the rollout is " + string(part.Status)
 	case !c.roles && !c.primary().writable:
@@ -213,7 +217,8 @@ func (c *cluster) checkConverged() {
 // checkStalled checks a cluster that makes no more progress. An injected event must justify its
 // need for an operator, and a single broken host must not leave it without a writable primary.
 func (c *cluster) checkStalled() {
-	if c.excuses&mayNeedOperator == 0 && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(model.MajorFailed)) {
+	halted := c.state.HostsHalt != nil // checkTurns has checked its cause
+	if c.excuses&mayNeedOperator == 0 && !halted && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(model.MajorFailed)) {
 		c.failStalled("an operator is needed without cause")
 	}
 	c.checkAdvice()

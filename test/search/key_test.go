@@ -52,6 +52,7 @@ func (c *cluster) key() key {
 	c.hashHosts(&h)
 	c.hashState(&h)
 	c.hashSteps(&h)
+	c.hashTurns(&h)
 	if c.major {
 		c.hashMajor(&h)
 	}

@@ -84,6 +84,7 @@ const (
 	mayLoseWrites // other than by a failover, which checkFailover judges
 	mayBeDown
 	mayGiveUp       // a major upgrade or its undo may be abandoned
+	mayHaltHosts    // a fault may fail a turn
 	updateDisturbed // an updated node has had one fault; see disturb
 
 	mayBlameRelease = mayRollBack | mayHalt | mayQuarantine
@@ -101,6 +102,9 @@ type host struct {
 	restarts       uint64
 	staged         []string
 	failing        model.Op // fails until the host is repaired
+	powerOns       int
+	holder         holder
+	brokenUpdate   bool // the next command in a turn fails
 }
 
 // newCluster returns a cluster that has its members and its first desired state.
@@ -319,6 +323,7 @@ func (c *cluster) status(n int) model.NodeStatus {
 	status := model.NodeStatus{
 		ID: names[n], Name: string(names[n]), BootID: strconv.Itoa(h.boots), Format: c.format, Staged: h.staged,
 		Agent: model.Target{Version: "1", RestartGeneration: h.restarts}, Paused: c.state.Unmanaged != nil,
+		Host: c.hostStatus(n),
 	}
 	if p := c.state.Primary; p.Node == names[n] && p.Lease != nil && c.now.Sub(c.granted) < p.Lease.Length.Std() {
 		status.Lease = &model.LeaseStatus{Epoch: p.Epoch, Serial: p.Lease.Serial, Length: p.Lease.Length}
@@ -378,6 +383,9 @@ func (c *cluster) runOnHost(h *host, st *model.Step) error {
 		if digest := st.Args.Release.Digest(); !slices.Contains(h.staged, digest) {
 			h.staged = append(slices.Clip(h.staged), digest)
 		}
+	case model.OpHostCheck:
+	case model.OpHostUpdate:
+		return c.requestTurn(number(st.Node), model.TurnRequest{Task: st.Op, Pass: c.state.HostPolicy().Generation})
 	case model.OpExit:
 		h.restarts, h.agentDown, h.returns = st.Args.RestartGeneration, true, c.now.Add(time.Second)
 	case model.OpTransfer:
@@ -426,6 +434,9 @@ func (c *cluster) sleep(d time.Duration) {
 }
 
 func (h *host) boot() {
+	if h.off {
+		h.powerOns++
+	}
 	h.off, h.agentDown, h.returns = false, false, time.Time{}
 	h.boots++
 }

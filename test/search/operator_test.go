@@ -25,7 +25,8 @@ var requestKinds = map[string]model.RequestKind{
 	"reinit": model.RequestReinit, "reinit --cancel": model.RequestCancelReinit,
 	"switchover": model.RequestSwitchover, "failover": model.RequestFailover,
 	"leave": model.RequestLeave, "rollout undo --major": model.RequestUndoMajor,
-	"rollout release-reserve": model.RequestReleaseReserve,
+	"rollout release-reserve": model.RequestReleaseReserve, "hosts abort": model.RequestAbortHosts,
+	"hosts continue": model.RequestContinueHosts, "hosts cancel": model.RequestCancelTurn,
 }
 
 var errNotModeled = errors.New("the command is not modeled")
@@ -46,6 +47,8 @@ func (c *cluster) parseCommand(line string) model.Request {
 			r.Dead = true
 		case word == "--accept-data-loss":
 			r.AcceptLoss = true
+		case word == "--accept-outage":
+			r.Turn.AcceptOutage = true
 		case word == "--authoritative":
 			r.Resume.Authoritative = true
 		case word != "--yes":
@@ -85,6 +88,8 @@ func (c *cluster) runCommand(line string) error {
 		if r.Kind == model.RequestUndo {
 			c.excuses |= mayQuarantine | mayNeedOperator
 		}
+	case model.RequestCancelTurn:
+		c.excuses |= mayHaltHosts
 	case model.RequestUndoMajor:
 		c.excuses |= mayRollBack | mayQuarantine
 	case model.RequestReleaseReserve:
@@ -137,6 +142,7 @@ var (
 var standingWaits = []string{
 	"blocked", "budget", "group", "halted", "paused", "primary-behind", "repair-exhausted",
 	"switchover-candidate", "unreachable", "versions", "zone",
+	"hosts-halted", "shutdown-refused", "stopped", "turn-consent", "turn-overdue",
 }
 
 // checkAdvice checks that each standing wait says how to end it.
@@ -165,7 +171,9 @@ func (c *cluster) remedies() (remedies []event) {
 		}
 	}
 	for _, w := range c.waits {
-		if namesDesiredState.MatchString(w.Reason) {
+		if strings.Contains(w.Reason, "without `stopped: true`") {
+			add(starts[0])
+		} else if namesDesiredState.MatchString(w.Reason) {
 			add(desired(c.fixedVersion(), ""))
 		}
 		var lines []string

@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -82,6 +83,7 @@ func scenarios() []scenario {
 		release     = onceReversible(commands("rollout release-reserve"))
 		majorAsks   = slices.Concat(requests, majorEnds, consent)
 	)
+	hostWork, everyEngine := slices.Concat(passes, turnsOfAll), slices.Concat(all, witnesses, []string{"unlogged"})
 	then := func(sets ...[]event) [][]event { return sets }
 	return []scenario{
 		{"change", quick, slices.Concat(all, witnesses, []string{"unlogged", "halt"}), then(changes)},
@@ -105,7 +107,15 @@ func scenarios() []scenario {
 		{"major-incomplete", quick, withReserve, then(majorUpgrade, onceReversible(largeObject), undos)},
 		{"undo-lag", quick, withReserve, then(majorUpgrade, undo, reserveLags)},
 		{"major-abort", quick, withReserve, then(majorUpgrade, commands("rollout abort"))},
+		{"hosts", quick, everyEngine, then(hostWork)},
+		{"hosts-stop", quick, everyEngine, then(stops, starts)},
 
+		{"hosts-command", core, all, then(hostWork, slices.Concat(holderFaults, hostCommands, windowCloses))},
+		{"hosts-fault", core, all, then(turns, faults)},
+		{"hosts-operation", core, automatic, then(turns, slices.Concat(operations, bad, stops))},
+		{"hosts-reserve", core, withReserve, then(majorUpgrade, onceReversible(slices.Concat(passes, stops)))},
+		{"hosts-stop-boot", core, all, then(stops, lateBoots, starts)},
+		{"hosts-stop-fault", core, all, then(stops, faults)},
 		{"upgrade-fault", core, all, then(upgrade, faults)},
 		{"bad-fault", core, all, then(bad, faults)},
 		{"bad-request", core, all, then(bad, requests)},
@@ -125,6 +135,10 @@ func scenarios() []scenario {
 		{"undo-request", core, withReserve, then(majorUpgrade, undo, slices.Concat(majorAsks, majorChanges))},
 		{"release-fault", core, withReserve, then(majorUpgrade, release, slices.Concat(faults, majorAsks))},
 
+		{"hosts-pass-fault", large, everyEngine, then(passes, faults)},
+		{"hosts-during-operation", large, all, then(slices.Concat(operations, bad), slices.Concat(hostWork, stops))},
+		{"hosts-during-major", large, reserves, then(majorUpgrade, slices.Concat(turns, stops), majorEnds)},
+		{"hosts-start-fault", large, all, then(stops, starts, faults)},
 		{"two-faults", large, all, then(faults, faults)},
 		{"operation-fault", large, all, then(operations, faults)},
 		{"fault-operation", large, all, then(faults, operations)},
@@ -186,6 +200,9 @@ func TestSearch(t *testing.T) {
 			oldest := uint32(model.FormatControls)
 			if s.major || s.failback {
 				oldest = model.FormatOperations
+			}
+			if strings.HasPrefix(sc.name, "hosts") {
+				oldest = model.FormatHosts
 			}
 			for s.format = state.Format; s.format >= oldest && bound <= *searchBound; s.format-- {
 				s := s

@@ -53,6 +53,7 @@ type server struct {
 	connected          bool // to the primary or, with roles, to the rest of the database
 	streamedFrom       int  // the node to which this process was last connected
 	drained            bool
+	keptStopped        bool      // by the marker of a shutdown
 	catchesUp          time.Time // until then it stays connected but receives nothing
 
 	data
@@ -207,7 +208,10 @@ func (c *cluster) replicate() {
 // write commits on p and its connected replicas, and reports whether that was possible.
 func (c *cluster) write(p *server) bool {
 	receives := func(s server) bool { return s.connected && s.source == p.node && !c.lags(&s) }
-	if !p.writable || c.required && !slices.ContainsFunc(c.servers[:], receives) {
+	confirms := func(s server) bool {
+		return receives(s) && (p.sync.Of == nil || slices.Contains(p.sync.Of, addresses[s.node]))
+	}
+	if !p.writable || c.required && !slices.ContainsFunc(c.servers[:], confirms) {
 		return false
 	}
 	c.serial++
@@ -254,7 +258,11 @@ func (c *cluster) runOnServer(st *model.Step, o *model.Outcome) (err error) {
 		s.selected = args.Target()
 	case model.OpStop:
 		s.stop()
+	case model.OpShutdown:
+		s.stop()
+		s.keptStopped = true
 	case model.OpStart:
+		s.keptStopped = false
 		return c.start(s, o)
 	case model.OpConfigure:
 		s.selected.Parameters = args.Parameters
@@ -295,7 +303,7 @@ func (c *cluster) runOnServer(st *model.Step, o *model.Outcome) (err error) {
 			c.checkPromotion(s)
 			s.writable, s.written = true, false
 		}
-	case model.OpSync, model.OpCheckpoint:
+	case model.OpSync, model.OpCheckpoint, model.OpCheckShutdown:
 	default:
 		c.fail("the model lacks an operation", "%s on %s", st.Op, s.name())
 	}

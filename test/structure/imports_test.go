@@ -49,6 +49,8 @@ var folders = []struct {
 	{"internal/host/child", nil},
 	{"internal/host/filelock", nil},
 	{"internal/host/diskspace", nil},
+	{"internal/host/osinfo", nil},
+	{"internal/host/turnlock", nil},
 	{"internal/text/spelling", nil},
 	{"internal/wait", nil},
 	{"internal/host/hostname", []string{"internal/wait"}},
@@ -258,8 +260,9 @@ var folders = []struct {
 	{states + "rollout", []string{"model", "upgrade", states + "major", states + "txn"}},
 	{states + "standby", []string{"model", "upgrade", states + "primary", states + "txn"}},
 	{states + "topology", []string{"model", states + "txn", "internal/rules/operation"}},
+	{states + "hosts", []string{"model", "upgrade", states + "txn", "internal/rules/operation"}},
 	{states + "document", []string{
-		"model", states + "backups", states + "rollout", states + "standby", states + "topology", states + "txn",
+		"model", states + "backups", states + "hosts", states + "rollout", states + "standby", states + "topology", states + "txn",
 		"internal/engines/builtin",
 	}},
 	{states + "majorundo", []string{
@@ -273,21 +276,21 @@ var folders = []struct {
 		states + "standby", states + "topology", states + "txn", "internal/rules/operation",
 	}},
 	{"agent/state", []string{
-		"model", "upgrade", states + "backups", states + "document", states + "major", states + "majorundo",
+		"model", "upgrade", states + "backups", states + "document", states + "hosts", states + "major", states + "majorundo",
 		states + "members", states + "noderequests", states + "primary", states + "rollout", states + "standby",
 		states + "steps", states + "topology", states + "txn", "internal/rules/operation",
 	}},
 	{"agent/plan/internal/layout", []string{"model"}},
 	{"agent/plan/internal/steplog", []string{"model"}},
 	{"agent/plan/internal/facts", []string{
-		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog",
+		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/operation",
 	}},
 	{topics + "health", []string{
 		"model", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/steplog", "internal/rules/operation",
 	}},
 	{topics + "topology", []string{"model", "upgrade", "agent/plan/internal/facts"}},
 	{"agent/plan/internal/disruption", []string{
-		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "topology",
+		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "topology", "internal/rules/operation",
 	}},
 	{topics + "positions", []string{
 		"model", "upgrade", "agent/plan/internal/facts", topics + "health", "internal/rules/election",
@@ -318,12 +321,12 @@ var folders = []struct {
 	{"agent/installer", []string{"model", "agent/config", "agent/source", "agent/text", "upgrade/install",
 		"internal/engines/engine", "internal/engines/builtin"}},
 	{"agent/sentinel", nil},
-	{"agent/guard", []string{"model", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait"}},
+	{"agent/guard", []string{"model", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait", "internal/rules/operation"}},
 	{"agent/lease", []string{"model"}},
 	{"agent/lease/fake", nil},
 	{"agent/runner", []string{"model", "dbhooks", "systemd", "upgrade/install", "internal/wait", "internal/backupstore"}},
 	{"agent/runner/fake", nil},
-	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "internal/wait", "internal/text/redact"}},
+	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "internal/wait", "internal/text/redact", "internal/rules/operation"}},
 	{"test/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/engines/database", []string{
 		"model", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engines/engine",
@@ -373,6 +376,9 @@ var folders = []struct {
 	{"agent/internal/members/invitation", []string{"model", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engines/builtin"}},
 	{"agent/internal/dispatch", []string{"model", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/members/peers"}},
 	{"agent/internal/status/statusboard", []string{"model", "internal/wait"}},
+	{"agent/internal/status/hostprobe", []string{
+		"model", "agent/config", "agent/installer", "agent/runner", "internal/host/osinfo", "internal/host/turnlock", "internal/wait",
+	}},
 	{"agent/internal/members/dupcheck", []string{"model", "agent/rpc", "agent/internal/members/membership", "agent/internal/members/peers"}},
 	{"agent/internal/fencing/resume", []string{"model", "internal/rules/election", "internal/engines/handback", "agent/rpc", "agent/internal/status/observe", "internal/wait"}},
 	{"agent", []string{
@@ -384,7 +390,7 @@ var folders = []struct {
 		"agent/internal/dispatch", "agent/internal/members/dupcheck", "agent/internal/notify/endpoints", "agent/internal/fencing/guardctl",
 		"agent/internal/notify/hooknotify", "agent/internal/lifecycle/launcher", "agent/internal/fencing/leasectl", "agent/internal/lifecycle/liveness",
 		"agent/internal/members/membership", "agent/internal/status/observe", "agent/internal/members/peers", "agent/internal/members/recovery", "agent/internal/fencing/resume",
-		"agent/internal/members/invitation",
+		"agent/internal/members/invitation", "agent/internal/status/hostprobe",
 		"agent/internal/lifecycle/shutdown", "agent/internal/status/statusboard", "agent/internal/desired/trust", "internal/wait", "systemd",
 		"agent/internal/backups/heartbeat", "internal/engines/nativebackup", "upgrade/install",
 		"internal/text/redact",
@@ -433,13 +439,15 @@ var folders = []struct {
 		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
 		"model", "upgrade",
 	}},
+	{cmd + "support/turn", []string{"agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
 	{cmd + "support/view", []string{
 		"agent/rpc", "agent/source", cmd + "cli", "internal/fleet", "internal/text/redact",
 		"internal/text/render", "model",
 	}},
 	{cmd + "support/when", nil},
 	{cmd + "commands/changes", []string{
-		"agent", "agent/config", "agent/installer", "agent/rpc", "agent/setup", "agent/source", "agent/state",
+		"agent", "agent/config", "agent/installer", "agent/plan", "agent/rpc", "agent/setup", "agent/source", "agent/state",
+		cmd + "support/turn", "internal/host/turnlock", "systemd", "upgrade/install",
 		"agent/text", "apiserver", cmd + "cli", cmd + "support/edit", cmd + "support/host",
 		cmd + "support/preview", cmd + "support/quickstart", cmd + "support/release", cmd + "support/switchover",
 		cmd + "support/view", "internal/engines/engine", "internal/fleet", "internal/text/render",
@@ -511,7 +519,7 @@ var modules = map[string][]string{
 	"github.com/mikelolasagasti/xz":             {"upgrade/install"},
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
-	"github.com/prometheus/procfs":              {"internal/host/proc"},
+	"github.com/prometheus/procfs":              {"internal/host/osinfo", "internal/host/proc"},
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", rd + "session", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
@@ -519,7 +527,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleet/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/internal/yamlstruct", "agent/patroni", "agent/source", cmd + "cli", cmd + "support/edit"},
-	"golang.org/x/sys":                          {"internal/host/dirwatch", "agent/guard", "agent/rpc", "internal/engines/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"internal/host/dirwatch", "internal/host/osinfo", "agent/guard", "agent/rpc", "internal/engines/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {cmd + "cli", cmd + "commands/servers", cmd + "commands/setup"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/members/peers"},

@@ -31,6 +31,8 @@ func NewService(ctx context.Context, cfg config.Config, db config.Database) (run
 		Engine:  e,
 		Unit:    cmp.Or(db.Unit, "ferryman-"+db.Slot),
 		Mark:    func(epoch uint64) error { return dbhooks.FenceMarker(db.DataDir, epoch) },
+
+		KeepStopped: func(stopped bool) error { return keepStopped(stoppedMarker(cfg, db), stopped) },
 	}
 	if db.Unit == "" {
 		s.LogFile = filepath.Join(cfg.DataDir, db.Slot+".log")

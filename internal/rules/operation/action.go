@@ -34,21 +34,30 @@ var (
 	MajorWork = Action{Needs: Databases, Despite: MajorStopped}
 	// MajorFence stops the primary for a major upgrade, and MajorUndo for undoing one.
 	MajorFence = Action{Needs: Managed | PrimaryRole | Data | Updates, Despite: MajorRehearsing}
-	MajorUndo  = Action{Needs: Managed | PrimaryRole | Data, Despite: MajorReserve}
+	MajorUndo  = Action{Needs: Managed | PrimaryRole | Data | Hosts, Despite: MajorReserve}
 	// MajorUndoAlone undoes one without a working primary.
 	MajorUndoAlone = Action{Needs: MajorUndo.Needs, Despite: MajorReserve | MajorResuming | Failover}
+	// TakeDown grants a turn or stops the cluster. A rollout pause holds only what Ferryman starts.
+	TakeDown = Action{Needs: Managed | PrimaryRole | Updates | Repository, Despite: RolloutPause}
 )
+
+// ChangesClaims reports whether a transition can forbid steps that were allowed before it. Apply
+// runs the transitions of a command first, so such steps must be planned before or after it.
+func ChangesClaims(t model.Transition) bool {
+	return t.Kind == model.MoveMajor || t.Kind == model.MoveTurn || t.Kind == model.MoveShutdown
+}
 
 // Requests has the action of each request that an operation can exclude.
 var Requests = map[model.RequestKind]Action{
 	// A pause may interrupt a stalled role change, but not a recent one, which will restore writes.
 	model.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore | MajorResuming},
-	model.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
+	model.RequestRestore:      {Needs: Managed | Data | Hosts, Stalled: restoreCommitted},
 	model.RequestAdopt:        {Needs: Data},
 	model.RequestUndo:         {Needs: Version},
 	model.RequestFailover:     {Needs: Databases},
 	model.RequestReinit:       {Needs: Managed},
 	model.RequestRestartNode:  {Needs: Managed},
+	model.RequestTurn:         {Needs: Managed, Despite: MajorStopped},
 	model.RequestBackup:       Backup,
 	model.RequestFullBackup:   Backup,
 	model.RequestVerifyBackup: Backup,
@@ -91,6 +100,8 @@ func Step(op model.Op, rule model.Rule) Action {
 		a.Needs, a.Despite = Backup.Needs, RestorePreparing.If(op == model.OpBackupPrepare)
 	case model.OpRestoreCopy, model.OpRestoreDiscard:
 		a.Needs = Databases
+	case model.OpShutdown:
+		a.Needs, a.Despite = Databases, Stopped
 	}
 	return a
 }

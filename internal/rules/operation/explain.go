@@ -74,3 +74,16 @@ func ExplainReserve(s *model.State) string {
 	return s.NodeName(s.Major.Reserve) + " is the reserve of a major upgrade; give up the way back with " +
 		"`ferryman rollout release-reserve` first"
 }
+
+// ExplainTurn describes the active turn and how to end it.
+func ExplainTurn(s *model.State) string {
+	name := s.NodeName(s.ActiveTurn())
+	return "it is the turn of host " + name + "; wait for it, or run `ferryman hosts cancel " + name + "`"
+}
+
+func explainShutdown(s *model.State) string {
+	if s.Shutdown.KeepsStopped() {
+		return "the cluster is " + string(s.Shutdown.Phase) + "; publish a desired state without `stopped: true` to start it"
+	}
+	return "the cluster is starting after a shutdown" + seeStatus
+}

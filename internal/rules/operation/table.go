@@ -25,6 +25,7 @@ const (
 	Replication                   // copying the primary's data to a replica
 	Data                          // replacing the cluster's data
 	Repository                    // taking, verifying and expiring backups
+	Hosts                         // relying on every host to stay up
 )
 
 // A Set is a set of phases. A hold, and an operation whose claims do not change, has one phase.
@@ -52,6 +53,9 @@ const (
 	MajorStopped    // the data are being converted, or the reserve is catching up for an undo
 	MajorResuming   // the primary's data have yet to be made startable
 	MajorReserve
+	Turn     // granted
+	Stopped  // the whole cluster, or it is being stopped
+	Starting // after that
 
 	Switchover       = SwitchoverUndecided | SwitchoverEnding
 	restoreCommitted = RestoreActivating | RestoreStarting | RestoreLoading
@@ -78,6 +82,7 @@ type phase struct {
 var table = []Operation{
 	{"pause", explainPause, []phase{{Pause, Databases}}, nil},
 	{"freeze", explainFreeze, []phase{{Freeze, Changes}}, nil},
+	{"shutdown", explainShutdown, []phase{{Stopped, Databases}, {Starting, Updates}}, nil},
 	{"rollout pause", explainRolloutPause, []phase{{RolloutPause, Updates}}, nil},
 	{"switchover", explainSwitchover, []phase{
 		{Switchover, PrimaryRole},
@@ -99,6 +104,7 @@ var table = []Operation{
 		{MajorStopped | MajorResuming, PrimaryRole | Writes | Data | Repository},
 		{MajorReserve, Data},
 	}, []model.Rule{model.RulePrimary, model.RuleRepair}},
+	{"turn", ExplainTurn, []phase{{Turn, Updates | Hosts}}, nil},
 	{"rollout", ExplainRollout, []phase{{Rollout, Version}}, nil},
 }
 
@@ -117,7 +123,9 @@ func Active(s *model.State) Set {
 			RestoreStarting.If(r.In(model.RestoreStarting)),
 			RestoreCopying.If(r.Open())) |
 		cmp.Or(MajorStopped.If(m.BlocksWrites()), MajorResuming.If(m.Holds(s.Primary.Node)), MajorRehearsing.If(m.Undecided())) |
-		MajorReserve.If(m != nil && m.IsReserve(m.Reserve))
+		MajorReserve.If(m != nil && m.IsReserve(m.Reserve)) |
+		Turn.If(s.Turns[s.ActiveTurn()].Phase == model.TurnGranted) |
+		cmp.Or(Stopped.If(s.Shutdown.KeepsStopped()), Starting.If(s.Shutdown != nil))
 }
 
 // If returns set if the condition holds, and otherwise the empty set.

@@ -22,6 +22,7 @@ func Status(w io.Writer, rep model.Report, o Options) error {
 	r.backups(p)
 	r.rolloutSummary(p)
 	r.major(p)
+	r.hostWork(p)
 	p.line()
 	r.nodes(p)
 	r.details(p)
@@ -105,6 +106,8 @@ func (r report) failoverMode() text {
 	switch enforced := l != nil && l.Enforced; {
 	case s.Unmanaged != nil:
 		return text{"no failover while Ferryman is paused", amber}
+	case s.Shutdown.KeepsStopped():
+		return text{s: "no failover while the cluster is stopped"}
 	case s.Frozen != nil:
 		return text{"no automatic failover while the cluster is frozen", amber}
 	case enforced && r.View.Voters() < 3:
@@ -262,7 +265,7 @@ func (r report) attention(p *page) {
 	if a := r.State.Accepted; a != nil && a.Document.Paused {
 		add(amber, "rollout paused", "by the desired state (paused: true)")
 	}
-	rows = slices.Concat(rows, r.majorProblems(), r.backupProblems())
+	rows = slices.Concat(rows, r.majorProblems(), r.backupProblems(), r.hostProblems())
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -64,6 +65,9 @@ func New(c *facts.Cluster) *Budget {
 		if health.RequestBegun(c, id) {
 			b.Take(id, "")
 		}
+	}
+	if id := c.State.ActiveTurn(); c.State.Turns[id].Phase == model.TurnGranted {
+		b.Take(id, "")
 	}
 	return b
 }
@@ -142,7 +146,7 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 	c := b.c
 	nodes, taken = slices.Clone(c.Rollout(model.PartDatabase).Nodes()), map[model.NodeID]bool{}
 	for _, o := range c.Serving { // a rollout leaves them alone, but they are unavailable
-		if c.State.Major.Holds(o.ID()) {
+		if c.IsClaimed(o.ID(), operation.Database) {
 			nodes = append(nodes, o)
 		}
 	}

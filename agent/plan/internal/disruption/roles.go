@@ -49,6 +49,7 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	for _, o := range c.Placed {
 		switch host, _ := c.Node(o.Node); {
 		case o.ID == p.ID || !o.Runs() || b.mayBeCause(p, o) || together(o):
+		case o.Node == p.Node && host.InTurn: // the host goes down as a whole
 		case o.Role != p.Role && !keepsData(o) && host.Member.Want == model.WantLeaving: // p does not need it
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
 			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",

@@ -76,9 +76,9 @@ func (c *Cluster) IsOverdue(n upgrade.Node) bool {
 	return c.UnreachableFor(n) >= limit.Std()
 }
 
-// IsDead reports whether n is overdue and is neither in maintenance nor leaving.
+// IsDead reports whether n is overdue, and is neither away on purpose nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
-	return n.Member.Want == model.WantActive && c.IsOverdue(n)
+	return n.Member.Want == model.WantActive && c.IsOverdue(n) && !c.isExpectedBack(n)
 }
 
 // IsFailing reports whether a node has had an unhealthy service for StallAfter.

@@ -12,6 +12,7 @@ import (
 
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -62,6 +63,7 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 			Leader:   id == v.Self,
 			Primary:  s.Primary.Epoch > 0 && s.Primary.Node == id,
 			Carried:  c.IsUpdating(id),
+			InTurn:   s.Turns[id].Drains(),
 			Settings: c.SettingsUnder(s.Primary.Node, id),
 		}
 		for _, svc := range n.View.Status.Services {
@@ -71,13 +73,14 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
 			c.FenceStops = c.FenceStops || svc.Traits.FenceStops
 		}
-		if n = c.withoutSpares(n); s.Major.IsReserve(id) { // only the major upgrade's rule sees its database
+		if n = c.withoutSpares(n); c.IsClaimed(id, operation.Service) { // only its owner sees its database
 			n.Member.Services, n.View.Status.Services = nil, nil
 		}
 		n.Down = c.whyUnavailable(n)
 		c.Nodes = append(c.Nodes, n)
 	}
 	c.excludeIncompatible()
+	c.demoteForTurn()
 	slices.SortFunc(c.Nodes, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
 	})

@@ -3,6 +3,7 @@ package facts
 import (
 	"time"
 
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -27,7 +28,7 @@ func (r Rollout) Nodes() []upgrade.Node {
 		nodes = r.c.Staying
 	}
 	return Filter(nodes, func(n *upgrade.Node) bool {
-		return n.Suffrage != "" && (r.Part == model.PartAgents || !r.c.State.Major.Holds(n.ID()))
+		return n.Suffrage != "" && (r.Part == model.PartAgents || !r.c.IsClaimed(n.ID(), operation.Database))
 	})
 }
 

@@ -100,6 +100,11 @@ func (l Log) Ran(node model.NodeID, since uint64, ops ...model.Op) bool {
 	}) != nil
 }
 
+// OfRule returns the steps that a rule has planned on a node since the given time.
+func (l Log) OfRule(node model.NodeID, rule model.Rule, since time.Time) Attempts {
+	return l.all(func(st *model.Step) bool { return st.Node == node && st.Rule == rule && !st.Since.Before(since) })
+}
+
 // newest returns the newest step that matches, or nil.
 func (l Log) newest(match func(*model.Step) bool) *model.Step {
 	return Attempts(l.state.Ledger).newest(match)

@@ -75,7 +75,7 @@ func restoreNode(tx *txn.Tx, name string) (model.Member, error) {
 		return m, txn.Refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
 			"node has %s set", m.Name, txn.PromotionBar(tx.State.Settings(m.ID)))
 	}
-	return m, tx.CheckNotInMajor(m.ID)
+	return m, tx.CheckNode(m.ID, operation.Database|operation.Service)
 }
 
 // RestoreMove applies a transition of the restore.

@@ -5,10 +5,12 @@ import (
 	"bytes"
 	"cmp"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
 	"ferryman/agent/state/internal/backups"
+	"ferryman/agent/state/internal/hosts"
 	"ferryman/agent/state/internal/rollout"
 	"ferryman/agent/state/internal/standby"
 	"ferryman/agent/state/internal/topology"
@@ -41,7 +43,7 @@ func Accept(tx *txn.Tx, n model.Accepted) error {
 	}
 	n.At = tx.At
 	tx.State.Accepted, tx.State.Refused = &n, nil
-	if err := cmp.Or(standby.Accept(tx, old), backups.Accept(tx, old)); err != nil {
+	if err := cmp.Or(standby.Accept(tx, old), backups.Accept(tx, old), hosts.Accept(tx, old)); err != nil {
 		return err
 	}
 	tx.Event("document", model.EventDesiredAccepted, "", 0, false,
@@ -226,6 +228,8 @@ func checkSupported(tx *txn.Tx, d model.Document) error {
 		{"the backups block for engine " + d.Database.Engine,
 			d.Backups != nil && builtin.Resolve(d.Database.Engine).BackupsNeedProof, model.FormatProofs},
 		{"backups.expireUnproven", d.Backups != nil && d.Backups.ExpireUnproven, model.FormatProofs},
+		{"hosts", !reflect.ValueOf(d.Hosts).IsZero(), model.FormatHosts},
+		{"stopped", d.Stopped, model.FormatHosts},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
 		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},
 	}

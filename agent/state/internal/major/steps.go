@@ -16,8 +16,6 @@ const maxLateAttempts = 3
 func CheckStep(tx *txn.Tx, st model.Step) error {
 	m, args := tx.State.Major, st.Args.Major
 	switch {
-	case m.Excludes(st):
-		return txn.Refuse("a major upgrade is in charge of the node's database")
 	case args == nil && st.Rule != model.RuleMajor:
 		return nil
 	case m == nil || st.Rule != model.RuleMajor:

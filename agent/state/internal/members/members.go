@@ -119,6 +119,7 @@ func Forget(tx *txn.Tx, id model.NodeID) error {
 	abandon(tx, id, "the node left")
 	major.ForgetNode(tx, id)
 	delete(tx.State.Members, id)
+	delete(tx.State.Turns, id)
 	RecordDeparture(tx, m)
 	tx.Emit(model.Event{Kind: "member", Code: model.EventMemberLeft, Node: id, NodeName: m.Name,
 		Text: m.Name + " left the cluster: " + m.Why})

@@ -16,11 +16,12 @@ func Begin(tx *txn.Tx, m model.Member, r model.Request, command string) error {
 	pending, busy := tx.State.NodeRequests[m.ID]
 	update, updating := tx.Passage(m.ID)
 	_, placed := tx.State.Topology.Find(m.ID, r.Slot)
+	claimed := tx.CheckNode(m.ID, operation.Processes)
 	switch reinit := r.Kind == model.RequestReinit; {
 	case m.Witness || len(m.Services) == 0:
 		return txn.Refuse("%s runs no database", m.Name)
-	case tx.State.Major.Holds(m.ID):
-		return tx.CheckNotInMajor(m.ID)
+	case claimed != nil:
+		return claimed
 	case m.Want != model.WantActive:
 		return txn.Refuse("%s is not active (%s)", m.Name, m.Want)
 	case busy:

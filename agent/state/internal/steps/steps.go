@@ -37,6 +37,9 @@ func Open(tx *txn.Tx, st model.Step) error {
 		return txn.Refuse("only one Raft membership change can run at a time, and operation %d (%s "+
 			"of %s) is still running", change.ID, change.Op, tx.Name(change.Node))
 	}
+	if op := operation.ExcludesStep(&tx.State, st); op != nil {
+		return txn.Refuse("%s", op.Explain(&tx.State, st.Node))
+	}
 	action := operation.Step(st.Op, st.Rule)
 	action.Despite |= operation.Freeze.If(restoresPrimary(tx, st))
 	if err := cmp.Or(checkAllowed(tx, m, st), tx.Check(action), backups.CheckStep(tx, m, st),
@@ -68,6 +71,10 @@ func checkAllowed(tx *txn.Tx, m model.Member, st model.Step) error {
 	is := func(ops ...model.Op) bool { return slices.Contains(ops, st.Op) }
 	primary, standby, onPrimary := tx.State.Primary, tx.State.Standby, st.Node == tx.State.Primary.Node
 	switch {
+	case (st.Op.IsHostTask() || is(model.OpCheckShutdown)) && tx.State.Format < model.FormatHosts:
+		return txn.Refuse("an older agent in this cluster does not support this operation")
+	case is(model.OpShutdown) && !tx.State.Shutdown.KeepsStopped():
+		return txn.Refuse("the cluster is not being stopped")
 	case is(model.OpFence) && onPrimary && st.Rule == model.RuleStandby:
 		if !tx.State.WantsDemotion() {
 			return txn.Refuse("the cluster is not being demoted")

@@ -48,14 +48,10 @@ func (tx *Tx) CheckNotHeld(id model.NodeID) error {
 	return nil
 }
 
-// CheckNotInMajor refuses a request for a database that only the upgrade's operations may touch.
-func (tx *Tx) CheckNotInMajor(id model.NodeID) error {
-	switch m := tx.State.Major; {
-	case m.IsReserve(id):
-		return Refuse("%s", operation.ExplainReserve(&tx.State))
-	case m.Holds(id):
-		return Refuse("a major upgrade has yet to deal with the data on %s; `ferryman status` shows what it is "+
-			"waiting for", tx.Name(id))
+// CheckNode refuses an action that needs what an operation has claimed on the node.
+func (tx *Tx) CheckNode(id model.NodeID, needs operation.NodeClaim) error {
+	if op := operation.OnNode(&tx.State, id, needs); op != nil {
+		return Refuse("%s", op.Explain(&tx.State, id))
 	}
 	return nil
 }

@@ -50,6 +50,7 @@ func clone(s model.State) model.State {
 	s.Quarantined = maps.Clone(s.Quarantined)
 	s.Tokens = maps.Clone(s.Tokens)
 	s.NodeRequests = maps.Clone(s.NodeRequests)
+	s.Turns, s.Pass = maps.Clone(s.Turns), Cloned(s.Pass)
 	s.Ledger = slices.Clone(s.Ledger)
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)

@@ -27,7 +27,7 @@ func glossaryTables(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	found := map[string]terms{
-		"waits": findCodes(t, `\b(?:wait|Closed)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
+		"waits": findCodes(t, `\b(?:wait|blocked|Closed)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
 			"agent/plan", "agent/reconcile", "upgrade"),
 		"events":     findCodes(t, `\.Event\(`, "agent/state", "agent/state/internal/*"),
 		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "model"),

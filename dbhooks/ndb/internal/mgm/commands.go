@@ -22,6 +22,15 @@ func (c *Client) Stop(ctx context.Context, node int) error {
 	return c.nodeCommand(ctx, "stop v2", "stop reply", node, arg{"abort", 0})
 }
 
+// StopAll shuts all data nodes down together, after a global checkpoint that makes every commit
+// durable. The management nodes keep running.
+func (c *Client) StopAll(ctx context.Context) error {
+	_, err := c.command(ctx, request{
+		command: "stop all", args: []arg{{"abort", 0}, {"stop", "db"}}, reply: "stop reply",
+	}, commandTimeout)
+	return err
+}
+
 // ReloadConfig makes a management node read config.ini from path, on its own host, and distribute
 // it to the other management nodes, all of which must be running. Data nodes keep their
 // configuration until they restart.

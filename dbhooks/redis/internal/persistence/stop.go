@@ -67,6 +67,20 @@ func (m *Manager) outlivesStop(ctx context.Context, db *local.Conn, in info.Fiel
 	return set["save"] == "", err
 }
 
+// LostByShutdown returns what would be lost if this server and all others stopped, or "". A single
+// cache may be stopped without its data, because the others still have them.
+func (m *Manager) LostByShutdown(in info.Fields) (string, error) {
+	if in["aof_enabled"] == "1" && m.dir.AOF.HasAllWrites(in) || in["rdb_changes_since_last_save"] == "0" {
+		return "", nil
+	}
+	free, _, err := diskspace.Of(m.cfg.Dir)
+	if err != nil || free > in.Number("used_memory") {
+		return "", err
+	}
+	return "a stop could lose data, because no AOF has all writes, and a snapshot may not fit in " + m.cfg.Dir +
+		"; free up space there", nil
+}
+
 // saveFirst saves a snapshot of a server whose acknowledged writes may exist only in memory. Redis
 // does not stop while writing its initial AOF, so the snapshot replaces that. Writes stay blocked
 // until the server is stopped or unfenced. If the snapshot fails, the server resumes as before.

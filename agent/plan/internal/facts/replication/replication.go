@@ -66,20 +66,23 @@ func ConfirmingReplicas(c *facts.Cluster) int {
 func CaughtUpReplicas(c *facts.Cluster) int { return caughtUpExcept(c, "") }
 
 func caughtUpExcept(c *facts.Cluster, except model.NodeID) int {
+	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
+		return n.ID() != except && IsCaughtUp(c, n) && isSynchronous(c, n)
+	})
+}
+
+// IsCaughtUp reports whether n is a replica that keeps up with the primary.
+func IsCaughtUp(c *facts.Cluster, n upgrade.Node) bool {
 	primary := c.PrimaryService().Instance
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
-		return 0 // the primary's position is only a lower bound
+		return false // the primary's position is only a lower bound
 	}
 	needed := primary.Position
 	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
 		needed = w.Previous
 	}
-	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
-		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-		in := svc.Instance
-		return ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
-			isSynchronous(c, n) && in.History == primary.History && in.Position >= needed
-	})
+	in := c.ServiceOn(n).Instance
+	return !n.Primary && n.View.Reachable && in.Streaming && in.History == primary.History && in.Position >= needed
 }
 
 // isSynchronous reports whether a replica's copy of a write counts toward durability: the replica

@@ -53,6 +53,9 @@ ferryman desired set --unset nodeSettings.n3`,
 				if err := e.assign(changes); err != nil || !wait {
 					return err
 				}
+				if stopped, err := e.followShutdown(); err != nil || stopped {
+					return err
+				}
 				return e.followRollout()
 			})
 		}}
@@ -95,6 +98,20 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 		return nil
 	}
 	return e.publish(edited, doc)
+}
+
+// followShutdown follows the stop or the start of the cluster, if the published desired state
+// causes one, and reports whether the cluster is meant to be stopped.
+func (e *desiredEditor) followShutdown() (stopped bool, err error) {
+	r, err := e.Report(e.cmd, e.client)
+	if stopped = r.State.WantsStop(); err != nil || !stopped && e.before.State.Shutdown == nil {
+		return false, nil // followRollout outlasts an election
+	}
+	err = follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleShutdown, shutdownResult(e.published, stopped))
+	if err == nil && stopped && e.before.State.WantsStop() {
+		cli.Say(e.cmd, "the cluster is stopped; changes are rolled out after it has started")
+	}
+	return stopped, err
 }
 
 // followRollout is `ferryman rollout status --generation` for the published desired state.

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,28 +14,24 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/agent"
 	"ferryman/agent/config"
+	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/host"
 	"ferryman/cmd/agent/internal/support/quickstart"
 	"ferryman/cmd/agent/internal/support/switchover"
+	"ferryman/cmd/agent/internal/support/turn"
 	"ferryman/internal/engines/engine"
-	"ferryman/internal/wait"
+	"ferryman/internal/host/turnlock"
 	"ferryman/model"
 
 	"github.com/spf13/cobra"
 )
 
-const (
-	// relocationTime is how long the cluster expects a relocating node to be away.
-	relocationTime = 10 * time.Minute
-	// announcementTime is how long a host waits after entering maintenance, so that it notices a
-	// switchover that another host was about to request.
-	announcementTime = time.Second
-)
+// relocationTime is how long the cluster expects a relocating node to be away.
+const relocationTime = 10 * time.Minute
 
 // relocator is one run of `ferryman relocate`.
 type relocator struct {
@@ -44,7 +39,8 @@ type relocator struct {
 	cmd             *cobra.Command
 	dry, yes, force bool
 	node            string // this host's name
-	said            string // the last reason for waiting
+	holder          turn.Holder
+	report          model.Report // the cluster when the relocation was planned
 }
 
 func relocateCommand() *cobra.Command {
@@ -57,7 +53,9 @@ without copying data. Run it on every host, replicas first, once the reserve is 
 
 It waits until the cluster can do without the node, switches over if that is the primary,
 restarts the database and returns when it replicates again. Several hosts may run it at once;
-they take turns. If it is interrupted, the node may stay down until you repeat it.`,
+they take turns. If it is interrupted, the node may stay down until you repeat it.
+
+If root has created /etc/ferryman/allow-relocate, Ferryman runs this command by itself.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("relocate: root is required to change systemd units; run it with sudo")
@@ -105,35 +103,105 @@ func (r *relocator) run() error {
 	if m.Print(); r.dry {
 		return nil
 	}
-	if !r.yes && !cli.Agreed(c, "Continue?") {
-		return cli.ErrDeclined
-	}
+	takesTurn := true
 	if m.StopsDatabase() {
-		if err := r.With(c, r.takeTurn); err != nil {
+		if takesTurn, err = r.checkOrdering(); err != nil {
 			return err
 		}
 	}
-	if err := m.Run(); err != nil {
-		return fmt.Errorf("the relocation is incomplete: %w; correct this and repeat the command", err)
+	if !r.yes && !cli.Agreed(c, "Continue?") {
+		return cli.ErrDeclined
 	}
-	return r.With(c, func(client *rpc.ControlClient) error {
-		_, err := r.Await(c, client, relocationTime, func(report model.Report) (bool, error) {
-			text, done := quickstart.Progress(report, r.node)
-			if self, _ := report.State.Member(r.node); self.Want != model.WantActive {
-				return false, nil // the report may be from before the restart
+	work := func() error {
+		if err := m.Run(); err != nil {
+			return fmt.Errorf("the relocation is incomplete: %w; correct this and repeat the command", err)
+		}
+		return nil
+	}
+	if !m.StopsDatabase() {
+		return r.finishInterrupted(work)
+	}
+	if !takesTurn {
+		return r.runWithoutTurn(work)
+	}
+	h := &r.holder
+	h.Turn.Force, h.Reason, h.For = r.force, "relocate", model.Duration(relocationTime)
+	return withTurnLock(c, &r.Console, h.Turn.Task == "", func() error {
+		return withAgents(c, &r.Console, h, nil, func() error { // other instances keep running
+			return runInTurn(c, &r.Console, h, model.RebootNever, work)
+		})
+	})
+}
+
+// checkOrdering reports whether the cluster grants turns. If not, the operator must order the
+// hosts.
+func (r *relocator) checkOrdering() (takesTurn bool, err error) {
+	err = r.With(r.cmd, func(client *rpc.ControlClient) (err error) {
+		r.report, err = r.Report(r.cmd, client)
+		return err
+	})
+	if err != nil || r.report.State.Format >= model.FormatHosts {
+		return true, err
+	}
+	for _, m := range r.report.State.Members {
+		if text, healthy := quickstart.Progress(r.report, m.Name); m.Name != r.node && !healthy && !r.force {
+			return false, fmt.Errorf("%w: %s is not healthy (%s); wait for it, or pass --force", model.ErrRefused, m.Name, text)
+		}
+	}
+	cli.Say(r.cmd, "warning: an older agent in this cluster cannot order the hosts; relocate one host at a time")
+	return false, nil
+}
+
+// finishInterrupted completes a relocation whose node is already out of service, and gives back the
+// turn that the interrupted run has left behind.
+func (r *relocator) finishInterrupted(work func() error) error {
+	// The lock keeps the restarted agent from reporting that turn as abandoned.
+	if lock, err := turnlock.TryLock(turnlock.Path); err == nil {
+		defer lock.Close()
+	}
+	if err := work(); err != nil {
+		return err
+	}
+	return r.awaitHealthy(func(client *rpc.ControlClient, report model.Report, self model.Member) error {
+		if t := report.State.Turns[self.ID]; t.Phase == model.TurnGranted {
+			return r.Submit(r.cmd, client, model.Request{Kind: model.RequestEndTurn, Node: r.node, Turn: model.TurnRequest{Token: t.Token}})
+		}
+		return nil
+	})
+}
+
+// runWithoutTurn relocates a node of a cluster whose agents cannot order their hosts.
+func (r *relocator) runWithoutTurn(work func() error) error {
+	s := r.report.State
+	if self, _ := s.Member(r.node); self.ID == s.Primary.Node && plan.TurnOutage(r.report, self.ID) == "" {
+		if err := switchover.Run(r.cmd, &r.Console, nil, r.yes, false); err != nil {
+			return err
+		}
+	}
+	if err := work(); err != nil {
+		return err
+	}
+	return r.awaitHealthy(func(*rpc.ControlClient, model.Report, model.Member) error { return nil })
+}
+
+// awaitHealthy waits until the node serves again, and calls each for every report until then.
+func (r *relocator) awaitHealthy(each func(*rpc.ControlClient, model.Report, model.Member) error) error {
+	return r.With(r.cmd, func(client *rpc.ControlClient) error {
+		var said string
+		_, err := r.Await(r.cmd, client, relocationTime, func(report model.Report) (bool, error) {
+			self, _ := report.State.Member(r.node)
+			if err := each(client, report, self); err != nil || self.Want != model.WantActive {
+				return err != nil, err // the report may be from before the restart
 			}
-			r.sayOnce(text)
+			text, done := quickstart.Progress(report, r.node)
+			if text != said {
+				said = text
+				cli.Say(r.cmd, "%s", text)
+			}
 			return done, nil
 		})
 		return err
 	})
-}
-
-func (r *relocator) sayOnce(text string) {
-	if text != r.said {
-		r.said = text
-		cli.Say(r.cmd, "%s", text)
-	}
 }
 
 // plan reports whether the relocation is needed. It fails on obstacles that waiting cannot remove.
@@ -141,152 +209,56 @@ func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 	if err := m.Host.CheckConfig(m.ConfigPath); err != nil {
 		return false, err
 	}
-	err = r.WithReport(r.cmd, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
-		desired, err := json.Marshal(report.State.Accepted)
-		if err != nil {
-			return err
+	err = r.With(r.cmd, func(client *rpc.ControlClient) (err error) {
+		if r.report, err = r.Report(r.cmd, client); err == nil && isStillUpgrading(r.report.State, r.node) {
+			cli.Say(r.cmd, "waiting for the major upgrade to finish on this node")
+			r.report, err = r.Await(r.cmd, client, 0, func(report model.Report) (bool, error) {
+				return !isStillUpgrading(report.State, r.node), nil
+			})
 		}
-		if needed, err = m.Plan(string(desired)); err != nil || !needed {
-			return err
-		}
-		return checkRelocation(report, r.node, r.force)
+		return err
 	})
-	return needed, err
+	if err != nil {
+		return false, err
+	}
+	desired, err := json.Marshal(r.report.State.Accepted)
+	if err != nil {
+		return false, err
+	}
+	self, _ := r.report.State.Member(r.node)
+	if needed, err = m.Plan(string(desired)); err != nil || !needed && !r.report.State.Major.IsReserve(self.ID) {
+		return false, err
+	}
+	return true, checkRelocation(r.report, r.node, r.force || r.holder.Turn.Task != "")
 }
 
-// takeTurn waits until this node is a replica and the only node in maintenance. Each host enters
-// maintenance first and only then checks the others, so two hosts cannot both proceed.
-func (r *relocator) takeTurn(client *rpc.ControlClient) error {
-	c := r.cmd
-	for aborted := 0; ; {
-		report, err := r.Await(c, client, 0, func(report model.Report) (bool, error) {
-			err, why := checkRelocation(report, r.node, r.force), whyRelocationWaits(report, r.node, r.force)
-			if err == nil && why != "" {
-				r.sayOnce("waiting: " + why)
-			}
-			return err != nil || why == "", err
-		})
-		if err != nil {
-			return err
-		}
-		self, _ := report.State.Member(r.node)
-		if _, none := switchover.Candidate(report, nil); report.State.Primary.Node == self.ID && (none == nil || !r.force) {
-			// Retry a failed switchover: the candidate may have just begun its own relocation.
-			if err := switchover.Run(c, &r.Console, nil, r.yes, false); err != nil {
-				if aborted++; aborted >= len(report.State.Members) || errors.Is(err, cli.ErrDeclined) || c.Context().Err() != nil {
-					return err
-				}
-				cli.Say(c, "%v; trying again", err)
-			}
-			continue
-		}
-		away := model.Request{Kind: model.RequestMaintain, Node: r.node, Reason: "its database is being relocated",
-			For: model.Duration(relocationTime), BootID: report.View.Nodes[self.ID].Status.BootID}
-		if err := r.Submit(c, client, away); err != nil {
-			return err
-		}
-		now, err := r.Await(c, client, time.Minute, func(now model.Report) (bool, error) {
-			m := now.State.Members[self.ID].Maintenance
-			return m != nil && m.Until.After(now.Time) && m.Until.Sub(now.Time) < relocationTime-announcementTime, nil
-		})
-		if err == nil && now.State.Primary.Epoch == report.State.Primary.Epoch && (r.force || isOnlyChange(now.State, self.ID)) {
-			return nil
-		}
-		away.For = model.Duration(time.Millisecond)
-		if err := errors.Join(err, r.Submit(c, client, away)); err != nil {
-			return err
-		}
-		if !wait.Sleep(c.Context(), rand.N(4*announcementTime)) { // so that two hosts do not collide again
-			return c.Context().Err()
-		}
-	}
-}
-
-// isOnlyChange reports whether no change of primary is under way, and no node but self is in
-// maintenance or leaving.
-func isOnlyChange(s model.State, self model.NodeID) bool {
-	for id, m := range s.Members {
-		if id != self && m.Want != model.WantActive {
-			return false
-		}
-	}
-	return s.Switchover == nil && s.Failover == nil
+// isStillUpgrading reports whether a major upgrade that needs no operator any more has yet to
+// finish on a node. Until then a former reserve has the old version, and seems to be in the right
+// place.
+func isStillUpgrading(s model.State, node string) bool {
+	m := s.Major
+	self, _ := s.Member(node)
+	return m != nil && m.Reserve == "" && (m.In(model.MajorFinishing) || m.In(model.MajorComplete) && m.Nodes[self.ID] != "")
 }
 
 // checkRelocation returns an error if stopping the node is unsafe and waiting would not help.
-func checkRelocation(r model.Report, node string, force bool) error {
+func checkRelocation(r model.Report, node string, mayBlockWrites bool) error {
 	s := r.State
 	self, _ := s.Member(node)
-	svc, _ := r.View.Nodes[self.ID].Status.Service(s.Primary.Slot)
-	_, noCandidate := switchover.Candidate(r, nil)
 	var why string
-	switch lost := svc.Instance.Unreplicated; {
+	switch outage := plan.TurnOutage(r, self.ID); {
 	case s.Accepted == nil:
 		why = "the cluster has no desired state"
 	case s.Major.Open():
 		why = "the major upgrade is not complete; finish it first, with `ferryman rollout release-reserve` if it has a reserve"
-	case s.Unmanaged != nil:
-		why = "Ferryman is paused, and would not start the database again; run `ferryman resume`"
-	case self.ID == s.Primary.Node && len(lost) > 0 && (noCandidate == nil || !force):
-		why = "this is the primary, and a switchover would lose " + strings.Join(lost, ", ") + "; run `ferryman switchover` " +
-			"first to accept that"
-	case force:
-	case len(s.Members) < 3 || countConfirming(s, self.ID) < 1+neededConfirmations(r):
-		why = "the cluster cannot do without this node, so writes may be blocked while it restarts; pass --force to accept that"
-	}
-	if why == "" {
+	case s.Unmanaged != nil || s.Shutdown.KeepsStopped():
+		why = "Ferryman is paused or the cluster is stopped, so the database would not start again; end that first"
+	case outage != "" && !mayBlockWrites:
+		why = "the cluster cannot do without this node: " + outage + "; pass --force to accept that"
+	default:
 		return nil
 	}
 	return fmt.Errorf("%w: %s", model.ErrRefused, why)
-}
-
-// countConfirming returns the number of other nodes that can be the primary or confirm its commits.
-func countConfirming(s model.State, self model.NodeID) (n int) {
-	for id, m := range s.Members {
-		if id != self && !m.Witness && (id == s.Primary.Node || s.Settings(id).Synchronous()) {
-			n++
-		}
-	}
-	return n
-}
-
-func neededConfirmations(r model.Report) int {
-	p := r.State.Primary
-	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
-	return max(r.State.Accepted.Document.Database.Confirms(), svc.Instance.SyncReplicas)
-}
-
-// whyRelocationWaits returns why the named node should not be stopped now, or "".
-func whyRelocationWaits(r model.Report, node string, force bool) string {
-	s := r.State
-	self, _ := s.Member(node)
-	switch {
-	case s.Switchover != nil || s.Failover != nil:
-		return "the primary is changing"
-	case s.Major != nil && s.Major.Nodes[self.ID] != "":
-		return "the major upgrade has not finished on this node"
-	case force:
-		return ""
-	case s.Rollout.Open():
-		return "a rollout is in progress"
-	}
-	if i := slices.IndexFunc(s.Ledger, model.Step.Open); i >= 0 {
-		return fmt.Sprintf("%s is running operation %s", s.NodeName(s.Ledger[i].Node), s.Ledger[i].Op)
-	}
-	var reasons []string
-	for id, m := range s.Members {
-		switch text, healthy := quickstart.Progress(r, m.Name); {
-		case id == self.ID:
-		case m.Want != model.WantActive || !r.View.Nodes[id].Reachable:
-			reasons = append(reasons, m.Name+" is away")
-		case !healthy:
-			reasons = append(reasons, text)
-		}
-	}
-	if len(reasons) > 0 {
-		return slices.Min(reasons)
-	}
-	return agent.QuorumWarning(s, r.View, self.ID)
 }
 
 // unholdMajor releases the held packages whose names have the major version.

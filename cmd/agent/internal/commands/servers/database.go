@@ -41,7 +41,7 @@ func databaseCommand() *cobra.Command {
 				return nil
 			}
 			run, err := agent.DatabaseCommand(c.Context(), cfg, newLogger(c.ErrOrStderr(), cfg.Log))
-			if errors.Is(err, engine.ErrSpare) { // its unit is started at boot like the others
+			if errors.Is(err, engine.ErrSpare) || errors.Is(err, agent.ErrClusterStopped) { // units start at boot
 				cli.Say(c, "not starting %s: %v", db.Slot, err)
 				return nil
 			}

@@ -31,6 +31,8 @@ waits:
   group: Stopping the service could leave its node group without a copy of the data.
   halted: The rollout has halted and needs an operator.
   hosts: More hosts are needed, a provisioning request is pending, or the api-server cannot list hosts.
+  hosts-halted: A turn has failed, so no other host gets one. Fix the cause, then run `ferryman hosts continue`.
+  hosts-not-enabled: A pass is waiting for hosts whose root has installed no update program.
   idle: There is nothing to do.
   installing: A new node is not running its database yet.
   keys: A key rotation is waiting for a member.
@@ -77,6 +79,8 @@ waits:
   restart: A `ferryman restart NODE` is pending or in progress.
   schedule: A scheduled switchover is due but cannot begin yet.
   shrink: The cluster has too many nodes, but none can be removed now.
+  shutdown: The whole cluster is about to stop or is starting, or something is waiting for that.
+  shutdown-refused: The cluster is not being stopped, because that would lose data or a database could not start again.
   source: The desired state cannot be fetched. The accepted one stays active.
   standby-demoted: The cluster was demoted. The message has the position at which to promote the other cluster.
   standby-demotion: The cluster is being demoted to a standby, or is waiting to be.
@@ -84,6 +88,7 @@ waits:
   standby-seeding: A node of a standby cluster is waiting for its copy of the source's database.
   step: A step is running.
   step-refused: An agent refused a step.
+  stopped: The desired state has stopped the cluster.
   stray-primary: A node other than the primary accepts writes and is being fenced.
   supersede: A newer generation was accepted and will begin after the current node update.
   superseded: After `ferryman resume --authoritative` or a restore, a node will be re-cloned once the primary accepts writes.
@@ -94,6 +99,9 @@ waits:
   tier: A service is waiting for an earlier tier.
   topology: Services cannot be placed, added or removed yet, or do not all run the current configuration.
   transfer: The Raft leader cannot leave until it has transferred leadership.
+  turn: A host is waiting for its turn or is using it, or something is waiting for that turn to end.
+  turn-consent: A turn would cause an outage. Run `ferryman hosts continue --accept-outage NODE` to accept it.
+  turn-overdue: A host has not returned in the time allowed. Repair it, or run `ferryman hosts cancel NODE`.
   two-voters: Automatic failover needs three voters. Add a node or a witness.
   unheard: A node has not reported the state of its database yet, so none is created or started.
   unmanaged: Management is paused. Run `ferryman resume` to continue.
@@ -126,6 +134,7 @@ writes:
   rejected: The primary rejects writes with an error.
   standby: The cluster is a standby of another one.
   starting: The primary is loading or recovering its data.
+  stopped: The desired state has stopped the cluster.
   switchover: A switchover is in progress.
   sync-replicas: Too few synchronous replicas are streaming or confirming commits, or the agent of a required one is unreachable.
   unobservable: The agent cannot query the primary. Availability is unknown.
@@ -142,6 +151,7 @@ events:
   failover: A failover began, fenced the primary, chose a replica or was cancelled.
   hold: A rollout pause or freeze expired, or a pause interrupted a switchover or failover.
   hook: A hook failed.
+  hosts: A pass over the hosts began or ended, or the work on hosts was halted.
   lease: The primary's lease was granted, enforced, changed or removed.
   major: A major upgrade was rehearsed, committed, finished or undone, or its reserve changed.
   member: A node joined, left, changed maintenance state or was revoked, or keys were rotated.
@@ -155,11 +165,13 @@ events:
   restart: A `ferryman restart NODE` finished or failed.
   rollout: A rollout began, changed status or finished.
   schedule: A switchover was scheduled, or a scheduled one was skipped.
+  shutdown: The whole cluster was stopped or started.
   standby: A standby cluster began to follow its source, or the cluster was demoted or promoted.
   step: A step failed or was cancelled.
   switchover: A switchover began, finished or was aborted.
   writes: A write outage began or ended.
   topology: Services were placed, added, removed or replaced.
+  turn: A host was granted its turn, or the turn ended.
 
 operations:
   checkpoint: Flush data so that the next shutdown or promotion is fast.

@@ -212,6 +212,10 @@ func effects(before, after model.State, major bool) (lines []string) {
 		add(will > was, "the cluster will grow from %d to %d nodes", was, will)
 		add(will < was, "the cluster will shrink from %d to %d nodes", was, will)
 	}
+	add(!before.WantsStop() && after.WantsStop(), "all databases will be stopped, and serve no client until `stopped` is removed")
+	add(before.WantsStop() && !after.WantsStop(), "the databases will be started")
+	add(after.Pass.Open() && before.HostPolicy().Generation != after.HostPolicy().Generation,
+		"every host will run its update program in turn and may reboot, the primary last")
 	add(before.FailoverMode() != after.FailoverMode(), "failover will be %s", after.FailoverMode())
 	return lines
 }

@@ -14,7 +14,7 @@ import (
 
 // Finding is a risk and what to do about it.
 type Finding struct {
-	// Topic is health, failover, durability, votes, zones, backups or names.
+	// Topic is health, failover, durability, hosts, votes, zones, backups or names.
 	Topic  string `json:"topic"`
 	Risk   string `json:"risk"`
 	Remedy string `json:"remedy"`
@@ -57,6 +57,7 @@ func Cluster(report model.Report) []Finding {
 	} else if r.State.Standby == nil {
 		r.reviewPrimary()
 	}
+	r.reviewHosts()
 	r.reviewVotes()
 	r.reviewBackups()
 	return r.findings
@@ -130,6 +131,20 @@ func (r *reviewer) reviewRoles() {
 		case spec.Count == 1:
 			r.add("failover", set("database.roles."+role.Name+".count=2"), "there is only one %s node", role.Name)
 		}
+	}
+}
+
+func (r *reviewer) reviewHosts() {
+	if halt := r.State.HostsHalt; halt != nil {
+		r.add("hosts", "fix the cause, then run `ferryman hosts continue`", "no host is updated: %s", render.PrintableLine(halt.Reason))
+	}
+	for _, m := range r.members() {
+		if why := r.View.Nodes[m.ID].Status.Host.WhyReboot(); why != "" {
+			r.add("hosts", "run `ferryman hosts run` on that host", "%s needs a reboot: %s", m.Name, render.PrintableLine(why))
+		}
+	}
+	for _, differing := range r.DifferingPackages() {
+		r.add("hosts", "update all hosts with `ferryman hosts roll`", "the hosts differ in %s", render.PrintableLine(differing))
 	}
 }
 

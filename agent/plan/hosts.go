@@ -1,0 +1,157 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/layout"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// hostTaskRetry is how long a host that has declined a reboot or a relocation is left alone.
+const hostTaskRetry = 10 * time.Minute
+
+// startHostTasks has the next host start a root unit, which then asks for a turn like any command.
+// A pass comes before relocations, and those before reboots.
+func startHostTasks(c *facts.Cluster, p *proposal) {
+	s := &c.State
+	switch {
+	case s.Format < model.FormatHosts || s.Accepted == nil:
+	case s.HostsHalt != nil:
+		p.wait("hosts-halted", s.HostsHalt.Node, "%s", s.HostsHalt)
+	case len(s.Turns) > 0 || s.Shutdown != nil || s.WantsStop():
+	case s.Pass.Open():
+		advancePass(c, p)
+	default:
+		startDueTask(c, p)
+	}
+}
+
+// hostTaskGate returns whether work that Ferryman starts by itself may begin on a host.
+func hostTaskGate(c *facts.Cluster) upgrade.Gate {
+	return upgrade.Gates(c.State, model.PartDatabase, model.PartProgress{}, nil, c.Now)
+}
+
+func hostTask(op model.Op, n upgrade.Node) model.Step {
+	return model.Step{Op: op, Node: n.ID(), Deadline: 2 * minuteDeadline}
+}
+
+// hostsInOrder returns the hosts that match in the order of their turns. The canary should run a
+// database, so witnesses follow the replicas.
+func hostsInOrder(c *facts.Cluster, match func(upgrade.Node) bool) []upgrade.Node {
+	nodes := slices.DeleteFunc(slices.Clone(c.Staying), func(n upgrade.Node) bool {
+		return !match(n) || slices.Contains(c.State.HostPolicy().Exclude, n.Name())
+	})
+	upgrade.Order(model.PartDatabase, c.Tiers, nodes)
+	rank := func(n upgrade.Node) int {
+		return 2*layout.Number(n.Primary) + layout.Number(len(n.Member.Services) == 0)
+	}
+	slices.SortStableFunc(nodes, func(a, b upgrade.Node) int { return cmp.Compare(rank(a), rank(b)) })
+	return nodes
+}
+
+// advancePass checks all remaining hosts, and then starts the update of the next.
+func advancePass(c *facts.Cluster, p *proposal) {
+	pass, remaining := c.State.Pass, c.State.PendingHosts()
+	pending := hostsInOrder(c, func(n upgrade.Node) bool {
+		return slices.ContainsFunc(remaining, func(m model.Member) bool { return m.ID == n.ID() })
+	})
+	if len(pending) == 0 {
+		p.move(model.Transition{Kind: model.MoveEndPass})
+		return
+	}
+	if checkHosts(c, p, pending); len(p.steps)+len(p.waits) > 0 {
+		return
+	}
+	next := hostTask(model.OpHostUpdate, pending[0])
+	attempts := slices.DeleteFunc(c.Steps.AttemptsOf(next, pass.FirstStep), func(st model.Step) bool {
+		return steplog.Failed(&st) && len(st.Outcome.Result.Blockers) > 0 // as by another command on that host
+	})
+	switch gate := cmp.Or(hostTaskGate(c), passBakeGate(c)); {
+	case len(attempts) >= facts.MaxAttempts && !attempts.Last().Open():
+		p.move(model.Transition{Kind: model.MoveHaltHosts, Node: next.Node,
+			Reason: "the update could not be started in three attempts" + upgrade.Detail(attempts.LastReason())})
+	case !gate.Open():
+		p.wait(gate.Code, "", "the pass over the hosts is waiting: %s", gate.Reason)
+	default:
+		p.attempt(c, next, pass.FirstStep)
+	}
+}
+
+// checkHosts asks the root of each host whether it would run its update, so that a pass does not
+// stop one host and then find that it cannot go on.
+func checkHosts(c *facts.Cluster, p *proposal, pending []upgrade.Node) {
+	var unwilling []string
+	for _, n := range pending {
+		check := hostTask(model.OpHostCheck, n)
+		switch host := n.View.Status.Host; {
+		case !n.View.Reachable:
+			p.wait("unreachable", n.ID(), "the pass over the hosts is waiting for %s: %s%s", n.Name(), n.Down, n.Remedy())
+		case host == nil || !host.UpdateProgram:
+			unwilling = append(unwilling, n.Name())
+		case !c.Steps.AttemptsOf(check, c.State.Pass.FirstStep).AnyDone():
+			p.attempt(c, check, c.State.Pass.FirstStep)
+		}
+	}
+	if len(unwilling) > 0 {
+		p.wait("hosts-not-enabled", "", "the pass over the hosts is waiting, because root has installed no host-update "+
+			"program beside agent.yaml on %s; install one there, list the nodes in hosts.exclude, or run "+
+			"`ferryman hosts abort`", strings.Join(unwilling, ", "))
+	}
+}
+
+// passBakeGate holds the pass until its canaries have been healthy for the bake time.
+func passBakeGate(c *facts.Cluster) upgrade.Gate {
+	pass, canaries, bake := c.State.Pass, *c.Policy.Canary, c.Policy.Bake
+	if pass.Continue || bake == 0 || len(pass.Done) != canaries {
+		return upgrade.Gate{}
+	}
+	for _, done := range pass.Done {
+		n, member := c.Node(done.Node)
+		unproven := member && len(n.Member.Services) > 0 && !n.HealthyFor(model.PartDatabase, bake, c.Now)
+		if unproven || c.Now.Sub(done.At) < bake.Std() {
+			return upgrade.Closed("bake", "the canary %s must be healthy for %s (rollout.bake)%s; run "+
+				"`ferryman hosts continue` to skip the wait", c.Name(done.Node), bake, upgrade.Detail(n.Down))
+		}
+	}
+	return upgrade.Gate{}
+}
+
+// startDueTask starts a relocation that root has allowed, or a reboot that the policy asks for. A
+// host that has declined does not keep the others waiting.
+func startDueTask(c *facts.Cluster, p *proposal) {
+	tasks := []struct {
+		op   model.Op
+		name string
+		due  func(*model.HostStatus) bool
+	}{
+		{model.OpHostRelocate, "relocation", func(h *model.HostStatus) bool { return h.Relocates && !c.State.Major.Open() }},
+		{model.OpHostReboot, "reboot", func(h *model.HostStatus) bool { return c.State.HostPolicy().RebootWhenNeeded && h.WhyReboot() != "" }},
+	}
+	for _, task := range tasks {
+		isDue := func(n upgrade.Node) bool {
+			return n.View.Reachable && n.View.Status.Host != nil && task.due(n.View.Status.Host)
+		}
+		if !slices.ContainsFunc(c.Staying, isDue) {
+			continue
+		}
+		for _, n := range hostsInOrder(c, isDue) {
+			next := hostTask(task.op, n)
+			switch last, gate := c.Steps.AttemptsOf(next, 0).Last(), hostTaskGate(c); {
+			case !gate.Open():
+				p.wait(gate.Code, n.ID(), "the %s of host %s is waiting: %s", task.name, n.Name(), gate.Reason)
+			case last != nil && !last.Open() && c.Now.Sub(last.Outcome.Ended) < hostTaskRetry:
+				p.wait("backoff", n.ID(), "the %s of host %s will be tried again at %s%s", task.name, n.Name(),
+					facts.Clock(last.Outcome.Ended.Add(hostTaskRetry)), upgrade.Detail(last.Outcome.Reason))
+			default:
+				p.attempt(c, next, 0)
+				return
+			}
+		}
+	}
+}

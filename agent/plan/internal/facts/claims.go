@@ -1,0 +1,53 @@
+package facts
+
+import (
+	"math"
+	"time"
+
+	"ferryman/internal/rules/operation"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// IsClaimed reports whether an operation has one of the claims on a node.
+func (c *Cluster) IsClaimed(id model.NodeID, claims operation.NodeClaim) bool {
+	return operation.OnNode(&c.State, id, claims) != nil
+}
+
+// TurnTimeLeft returns how much of the time allowed for a granted turn is left.
+func (c *Cluster) TurnTimeLeft(t model.Turn) time.Duration { return t.For.Std() - c.Elapsed(t.Granted) }
+
+// isExpectedBack reports whether n may be away because of its turn or of a shutdown.
+func (c *Cluster) isExpectedBack(n upgrade.Node) bool {
+	t := c.State.Turns[n.ID()]
+	return c.State.Shutdown != nil || t.Away() && c.TurnTimeLeft(t) > 0
+}
+
+// demoteForTurn makes the replica that has the turn the last choice for a promotion. While enough
+// others confirm the commits, it also takes the replica out of the synchronous set, because a
+// failover would otherwise have to wait for its position.
+func (c *Cluster) demoteForTurn() {
+	id, primary := c.State.ActiveTurn(), c.PrimaryService().Instance
+	if id == "" || id == c.State.Primary.Node {
+		return
+	}
+	others := Tally(c.Nodes, func(o upgrade.Node) bool {
+		in, live := c.LiveInstance(o)
+		return o.ID() != id && !o.Primary && o.Member.Want == model.WantActive && o.Settings.Synchronous() &&
+			live && in.Streaming && !o.View.Stalled()
+	})
+	settled := primary.Writable && primary.SyncOf != nil && c.State.Switchover == nil && c.State.Failover == nil
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		in, live := c.LiveInstance(*n)
+		returning := c.State.Turns[id].Phase == model.TurnReturning && !(live && in.Streaming)
+		if n.ID() != id || !n.InTurn && !returning {
+			continue
+		}
+		n.Settings.FailoverPriority = math.MinInt32
+		if settled && c.State.Accepted != nil && len(n.Member.Services) > 0 {
+			need := c.State.Accepted.Document.Database.Confirms()
+			n.Settings.NeverSynchronous = n.Settings.NeverSynchronous || need > 0 && others >= need
+		}
+	}
+}

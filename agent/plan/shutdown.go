@@ -1,0 +1,189 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/layout"
+	"ferryman/internal/rules/operation"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// shutdownCheckValid is how long the result of a service's check counts.
+const shutdownCheckValid = time.Minute
+
+// runShutdown stops and starts the whole cluster, as `stopped` in the desired state says. Ordinary
+// repair does the start, and the restarted primary keeps its role as after any restart.
+func runShutdown(c *facts.Cluster, p *proposal) {
+	s := &c.State
+	switch stopped := s.Shutdown.KeepsStopped(); {
+	case s.Unmanaged != nil:
+	case s.WantsStop() && !stopped:
+		beginShutdown(c, p)
+	case s.WantsStop():
+		stopServices(c, p)
+		for _, n := range c.Nodes { // the rule for members does not run
+			if n.Member.Want == model.WantMaintenance {
+				endMaintenance(c, p, n)
+			}
+		}
+	case stopped && c.Steps.AnyOpen(func(st *model.Step) bool { return st.Op == model.OpShutdown && c.View.Nodes[st.Node].Reachable }):
+		p.wait("shutdown", "", "the cluster will be started once the stops in progress have finished")
+	case stopped:
+		p.move(model.Transition{Kind: model.MoveShutdown, Shutdown: model.ShutdownStarting})
+	case s.Shutdown != nil:
+		awaitStart(c, p)
+	}
+}
+
+// stoppable is a service that a shutdown stops.
+type stoppable struct {
+	node upgrade.Node
+	model.Service
+	status model.ServiceStatus
+	wave   int // a service is stopped after those of lower waves
+}
+
+// stoppables returns the services in the order of their stops. The primary goes first, and sends
+// its last writes to the replicas as it does. Tiers stop in the reverse order of their start.
+func stoppables(c *facts.Cluster) (all []stoppable) {
+	for _, n := range c.Nodes {
+		for _, svc := range c.State.Members[n.ID()].Services { // includes the reserve of a major upgrade
+			_, placed := c.State.Topology.Find(n.ID(), svc.Slot)
+			if n.Member.Lost || n.Suffrage == "" || c.HasRoles() && !placed {
+				continue
+			}
+			status, _ := c.View.Nodes[n.ID()].Status.Service(svc.Slot)
+			all = append(all, stoppable{n, svc, status, -2*slices.Index(c.Tiers, svc.Tier) + layout.Number(!n.Primary)})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b stoppable) int { return cmp.Compare(a.wave, b.wave) })
+	return all
+}
+
+func (s stoppable) step(op model.Op) model.Step {
+	return model.Step{Op: op, Node: s.node.ID(), Service: s.Slot}
+}
+
+// beginShutdown begins to stop the cluster once every running service has confirmed that nothing
+// would be lost.
+func beginShutdown(c *facts.Cluster, p *proposal) {
+	if why := whyNoShutdown(c); why != "" {
+		p.wait("shutdown", "", "the cluster will be stopped, but is waiting: %s", why)
+		return
+	}
+	for _, svc := range stoppables(c) {
+		in := svc.status.Instance
+		if !svc.node.View.Reachable || !in.Running {
+			continue
+		}
+		check, refusals := svc.step(model.OpCheckShutdown), []string(nil)
+		last := c.Steps.AttemptsOf(check, 0).LastClosed()
+		if last != nil && !last.Since.Before(c.State.Accepted.At) {
+			refusals = last.Outcome.Result.Blockers
+		}
+		// A blocker that is also a warning, such as an invalid configuration, prevents the next
+		// start.
+		if i := slices.IndexFunc(in.Blockers, func(why string) bool { return slices.Contains(in.Warnings, why) }); i >= 0 {
+			refusals = in.Blockers[i : i+1]
+		}
+		if why := whyCannotRestart(c, svc.status, model.Release{}); why != "" {
+			refusals = []string{why}
+		}
+		if len(refusals) > 0 {
+			p.wait("shutdown-refused", svc.node.ID(), "the cluster is not being stopped: on %s, %s; fix that, or "+
+				"publish a desired state without `stopped: true`", svc.node.Name(), strings.Join(refusals, "; "))
+		}
+		if last == nil || !last.Outcome.Done() || last.Since.Before(c.State.Accepted.At) ||
+			c.Now.Sub(last.Outcome.Ended) >= shutdownCheckValid {
+			p.attempt(c, check, 0)
+		}
+	}
+	if len(p.steps)+len(p.waits) == 0 {
+		p.move(model.Transition{Kind: model.MoveShutdown, Shutdown: model.ShutdownStopping})
+	}
+}
+
+// whyNoShutdown returns what must end before the cluster is stopped, or "".
+func whyNoShutdown(c *facts.Cluster) string {
+	s := &c.State
+	primary, _ := c.Node(s.Primary.Node)
+	servesClients := func(p facts.Placed) bool { return p.Runs() && p.Traits.Clients }
+	switch op := operation.Conflict(health.Operations(c)&^operation.Starting, operation.TakeDown); {
+	case op != nil:
+		return op.Explain(s)
+	case len(c.Updates()) > 0:
+		return "a rollout is updating a node"
+	case s.Major.In(model.MajorChecking):
+		return "a major upgrade is about to be undone"
+	case c.SinglePrimary && s.Primary.Epoch == 0 && s.Standby == nil, c.HasRoles() && (s.Topology == nil || !s.Topology.Created):
+		return "the database has not been created yet"
+	case s.Primary.Epoch > 0 && s.Standby == nil && !primary.View.Reachable:
+		return "the primary " + primary.Name() + " is unreachable" + primary.Remedy()
+	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.Status.Instance.Running }):
+		return "no SQL node is running, so nothing can tell whether a stop would lose tables; repair one"
+	case c.Steps.AnyOpen(func(st *model.Step) bool {
+		return st.Rule == model.RulePrimary || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute
+	}):
+		return "an operation that must not be interrupted is running"
+	}
+	return ""
+}
+
+// stopServices stops the services wave by wave. It waits for an unreachable primary, and for other
+// nodes until dead_after. A service that is started afterwards, as by such a node, is stopped
+// again.
+func stopServices(c *facts.Cluster, p *proposal) {
+	shutdown := c.State.Shutdown
+	var current *stoppable
+	for _, svc := range stoppables(c) {
+		stop := svc.step(model.OpShutdown)
+		attempts, reachable := c.Steps.AttemptsOf(stop, shutdown.FirstStep), svc.node.View.Reachable
+		marked := attempts.AnyDone() || shutdown.Phase == model.ShutdownStopped
+		last := attempts.Last()
+		justStopped := last != nil && last.Outcome.Done() && c.Now.Sub(last.Outcome.Ended) < facts.ReportGrace
+		switch {
+		case marked && (!reachable || !svc.status.Up() || justStopped):
+		case !svc.node.Primary && c.IsOverdue(svc.node):
+		case current != nil && (current.wave != svc.wave || c.HasRoles()): // a member of a group stops all of them
+		case !reachable:
+			p.wait("unreachable", svc.node.ID(), "the database on %s cannot be stopped: %s%s",
+				svc.node.Name(), svc.node.Down, svc.node.Remedy())
+			if svc.node.Primary {
+				return
+			}
+		default:
+			current = &svc
+			p.attempt(c, stop, shutdown.FirstStep)
+		}
+	}
+	if len(p.steps)+len(p.waits) == 0 && shutdown.Phase == model.ShutdownStopping {
+		p.move(model.Transition{Kind: model.MoveShutdown, Shutdown: model.ShutdownStopped})
+		return
+	}
+	p.wait("stopped", "", "the cluster is %s; to start it, publish a desired state without `stopped: true`", shutdown.Phase)
+}
+
+// awaitStart ends the shutdown once every node is back, so that a host that boots late is not
+// replaced. A node that fails for other reasons is left to repair and to rollouts.
+func awaitStart(c *facts.Cluster, p *proposal) {
+	since, limit := c.State.Shutdown.Since, cmp.Or(c.State.HostPolicy().Timeout, model.DefaultTurnTime)
+	absent := firstNode(c.Staying, func(n upgrade.Node) bool { return !n.View.Reachable })
+	starting := firstNode(c.Serving, func(n upgrade.Node) bool {
+		return n.Down != "" && (c.Elapsed(since) < facts.StallAfter || health.IsMakingProgress(c, n))
+	})
+	switch missing := cmp.Or(absent, starting); {
+	case missing == nil:
+		p.move(model.Transition{Kind: model.MoveShutdown})
+	case c.Elapsed(since) >= limit.Std():
+		p.move(model.Transition{Kind: model.MoveShutdown, Reason: missing.Name() + " has not returned within " + limit.String()})
+	default:
+		p.wait("shutdown", missing.ID(), "the cluster is starting, and is waiting for %s: %s%s",
+			missing.Name(), missing.Down, missing.Remedy())
+	}
+}

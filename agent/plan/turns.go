@@ -1,0 +1,276 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/agent/plan/internal/layout"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+const (
+	// turnGathering is how long the primary's turn lets other hosts ask for theirs. If all ask at
+	// about the same time, the primary then goes last, and one switchover is enough.
+	turnGathering = 5 * time.Second
+	// readDrainTime is how long load balancers get to notice that a replica takes no more reads.
+	readDrainTime = 6 * time.Second
+	// byTurn is the requester of a turn's switchover.
+	byTurn = "the turn of its host"
+)
+
+// turn is one node's turn in this planning pass.
+type turn struct {
+	model.Turn
+	c *facts.Cluster
+	n upgrade.Node
+}
+
+// runTurns advances the active turn, or begins the first waiting one that nothing blocks. It must
+// come before repair, whose steps compete for the same services.
+func runTurns(c *facts.Cluster, p *proposal) {
+	var all []turn
+	for _, n := range c.Nodes {
+		if t, ok := c.State.Turns[n.ID()]; ok {
+			all = append(all, turn{t, c, n})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b turn) int {
+		return cmp.Or(layout.Number(a.n.Primary)-layout.Number(b.n.Primary), a.At.Compare(b.At))
+	})
+	for _, t := range all {
+		if len(p.moves) == 0 {
+			t.advance(p)
+		}
+	}
+}
+
+func (t turn) enter(p *proposal, phase model.TurnPhase, failure string) {
+	p.move(model.Transition{Kind: model.MoveTurn, Node: t.n.ID(), Turn: phase, Reason: failure})
+}
+
+// drop ends a turn that does not keep the other hosts waiting.
+func (t turn) drop(p *proposal, why string) {
+	p.move(model.Transition{Kind: model.MoveEndTurn, Node: t.n.ID(), Lost: true, Reason: why})
+}
+
+// fail ends a turn that has not been granted, and halts the work on all hosts.
+func (t turn) fail(p *proposal, why string) {
+	p.move(model.Transition{Kind: model.MoveEndTurn, Node: t.n.ID(), Reason: why})
+}
+
+func (t turn) advance(p *proposal) {
+	s, host := &t.c.State, t.n.View.Status.Host
+	observed := t.n.View.Reachable && host != nil
+	rebooted := observed && host.Boot != t.Boot
+	// A holder that has started a reboot is gone, too.
+	abandoned := observed && host.AbandonedTurn == t.Token && t.n.Member.Want == model.WantActive &&
+		!(t.Phase == model.TurnGranted && t.Reboot)
+	switch {
+	case t.n.Member.Want == model.WantLeaving:
+		t.drop(p, "its node is leaving the cluster")
+	case t.Phase == model.TurnReturning:
+		t.awaitReturn(p)
+	case rebooted && t.Begun() && !t.Reboot && t.Task != "":
+		t.enter(p, model.TurnReturning, "the host rebooted before its command had finished")
+	case rebooted && t.Away():
+		t.enter(p, model.TurnReturning, "")
+	case abandoned && t.Away():
+		t.enter(p, model.TurnReturning, "the command that held the turn was killed")
+	case rebooted, abandoned:
+		t.drop(p, "the command that asked for it is no longer running")
+	case t.Phase == model.TurnGranted && t.Reboot:
+		t.await(p, "has yet to return from its reboot")
+	case t.Phase == model.TurnGranted:
+		t.await(p, "is running its command")
+	case s.HostsHalt != nil && s.HostsHalt.Node != t.n.ID():
+		t.drop(p, s.HostsHalt.String())
+	case t.Pass > 0 && !t.Begun() && !(s.Pass.Open() && s.Pass.Generation == t.Pass):
+		t.drop(p, "its pass has ended")
+	case t.Phase == model.TurnWaiting:
+		t.begin(p)
+	default:
+		t.proceed(p)
+	}
+}
+
+// begin makes a waiting turn the active one.
+func (t turn) begin(p *proposal) {
+	c := t.c
+	switch active := c.State.ActiveTurn(); {
+	case t.Deferred:
+		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances", t.n.Name())
+	case active != "":
+		p.wait("turn", t.n.ID(), "host %s is waiting for the turn of %s to end", t.n.Name(), c.Name(active))
+	case t.obstacle() != nil:
+		p.add(t.obstacle())
+	case t.n.Primary && t.Task == "" && len(c.Nodes) > 1 && c.Now.Sub(t.At) < turnGathering:
+		p.wait("turn", t.n.ID(), "the host of the primary %s lets other hosts go first", t.n.Name())
+	case t.Reserve:
+		t.enter(p, model.TurnReserved, "")
+	default:
+		t.enter(p, model.TurnPreparing, "")
+	}
+}
+
+// proceed prepares the node and grants its turn. Waiting reserves nothing: a turn that is blocked
+// goes back to the queue, and its node back into service. It first outwaits the brief obstacles
+// that its own switchover and steps cause.
+func (t turn) proceed(p *proposal) {
+	c, blocked := t.c, t.obstacle()
+	stops := slices.DeleteFunc(c.Steps.OfRule(t.n.ID(), model.RuleHosts, t.At), func(st model.Step) bool {
+		return st.Op != model.OpStop || !st.Outcome.Done()
+	})
+	switch {
+	case blocked != nil && c.State.Switchover == nil && t.idle() >= facts.StallAfter:
+		t.enter(p, model.TurnWaiting, "")
+	case blocked != nil:
+		p.add(blocked)
+	case t.Phase == model.TurnReserved:
+		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances", t.n.Name())
+	case t.n.Primary && len(c.Steps.AbortedFences(t.At)) >= facts.MaxAttempts:
+		t.fail(p, "the switchover was aborted three times (see `ferryman events`)")
+	case len(stops) > facts.MaxAttempts*len(t.n.Member.Services):
+		t.fail(p, "its services were stopped repeatedly, but the host could not follow; see `ferryman events`")
+	case c.Elapsed(t.Since) >= c.Policy.ProgressDeadline.Std():
+		t.fail(p, fmt.Sprintf("the node could not be taken out of service within %s", c.Policy.ProgressDeadline))
+	default:
+		t.prepare(p)
+	}
+}
+
+// idle returns the time since the turn's phase, switchover or last step made progress.
+func (t turn) idle() time.Duration {
+	progress := facts.Later(t.Since, t.c.State.Primary.Since)
+	for _, st := range t.c.Steps.OfRule(t.n.ID(), model.RuleHosts, t.Since) {
+		if st.Open() {
+			return 0
+		} else if st.Outcome.Done() {
+			progress = facts.Later(progress, st.Outcome.Ended)
+		}
+	}
+	return t.c.Elapsed(progress)
+}
+
+// prepare moves the primary role, the vote, Raft leadership and the clients away, one at a time.
+func (t turn) prepare(p *proposal) {
+	c, n := t.c, t.n
+	waitFor := func(what string) { p.wait("turn", n.ID(), "the turn of host %s is waiting for %s", n.Name(), what) }
+	candidate, _, canSwitch := successor.BestLossless(c, c.PrimaryService().Selected)
+	heir, hasHeir := upgrade.Heir(c.Nodes, n.ID())
+	_, spare := upgrade.Demotion(c.Nodes, n.ID(), false)
+	voters, votes := c.View.Voters(), n.Suffrage == model.Voter
+	leavesSyncSet := c.State.Primary.SyncReplicas > 0 && !n.Settings.Synchronous() && c.State.Settings(n.ID()).Synchronous()
+	switch step, hasStep := t.nextServiceStep(); {
+	case n.Primary && !t.InPlace && canSwitch && c.PrimaryService().Instance.Writable:
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: candidate.ID(), By: byTurn})
+	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() }):
+		waitFor("an operation on its node to finish")
+	case n.Down != "" && c.Elapsed(c.State.Primary.Since) < facts.StallAfter && !t.Begun():
+		waitFor("its database to replicate from the new primary")
+	case n.Leader && hasHeir:
+		p.attempt(c, model.Step{Op: model.OpTransfer, Node: n.ID(), Args: model.Args{To: heir}, Deadline: shortDeadline}, t.FirstStep)
+	case votes && spare != "" && c.State.Members[spare].Zone == n.Member.Zone:
+		changeRaft(c, p, model.OpVote, spare) // balanceVotes then takes this node's vote
+	case votes && voters == 4 && t.idle() < facts.StallAfter, votes && voters < 3 && t.voteFollowsPrimary() && !n.Primary && !t.Force:
+		waitFor("its Raft vote to move to another node")
+	case leavesSyncSet && !t.Force && !slices.Contains(c.State.Asynchronous, n.ID()):
+		waitFor("its replica to leave the synchronous set")
+	case hasStep:
+		p.attempt(c, step, t.FirstStep)
+	case !c.HasRoles() && n.HasLiveCopy(false) && !t.Begun() && len(c.Serving) > 1 && c.Now.Sub(t.Since) < readDrainTime:
+		waitFor("load balancers to stop sending reads to it")
+	default:
+		t.enter(p, model.TurnGranted, "")
+	}
+}
+
+// nextServiceStep returns the next step that takes the node's services out of use. A member of a
+// group is stopped before a reboot, because only a planned stop has the engine check the whole
+// database, as for a running backup. That comes first, since it can be refused.
+func (t turn) nextServiceStep() (model.Step, bool) {
+	c, n := t.c, t.n
+	member, grouped := c.FirstPlaced(func(o facts.Placed) bool { return o.Node == n.ID() && o.Runs() && o.Traits.Grouped })
+	if grouped && t.Reboot && member.Status.Up() && !t.Force { // the checks concern all members, so one is enough
+		return onService(c, model.OpStop, n.ID(), member.Slot, member.Status.Selected), true
+	}
+	for _, svc := range n.View.Status.Services {
+		if svc.Traits.Can(model.OpDrain) && svc.Instance.Healthy && !svc.Instance.Drained && !n.Primary && staysDrained(c, n) {
+			return onService(c, model.OpDrain, n.ID(), svc.Slot, svc.Selected), true
+		}
+	}
+	return model.Step{}, false
+}
+
+// staysDrained reports whether n's turn keeps clients away from its services. They get the clients
+// back if no other service of their kind can take them.
+func staysDrained(c *facts.Cluster, n upgrade.Node) bool {
+	return n.InTurn && !n.Primary && facts.AnyService(n, func(svc model.ServiceStatus) bool {
+		for o, other := range facts.Services(c.Serving) {
+			if o.ID() != n.ID() && other.Tier == svc.Tier && svc.Traits.Can(model.OpDrain) && o.View.Reachable && other.Instance.Healthy {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// await reports what a turn that has been granted is waiting for. The end of its time halts the
+// other hosts, and never ends the turn.
+func (t turn) await(p *proposal, activity string) {
+	c, n := t.c, t.n
+	switch left := c.TurnTimeLeft(t.Turn); {
+	case left > 0:
+		p.wait("turn", n.ID(), "host %s %s; it has %s left", n.Name(), activity, left.Round(time.Second))
+	case t.Failure == "":
+		p.move(model.Transition{Kind: model.MoveHaltHosts, Node: n.ID(),
+			Reason: fmt.Sprintf("the turn took longer than %s: the host %s", t.For, activity)})
+	default:
+		p.wait("turn-overdue", n.ID(), "host %s is overdue and %s%s; to end its turn anyway, run `ferryman hosts cancel %[1]s`",
+			n.Name(), activity, n.Remedy())
+	}
+}
+
+// awaitReturn ends the turn once its node is back in service.
+func (t turn) awaitReturn(p *proposal) {
+	if why := t.whyNotBack(); why != "" {
+		t.await(p, "is not back in service: "+why)
+		return
+	}
+	end := model.Transition{Kind: model.MoveEndTurn, Node: t.n.ID()}
+	switch incompatible := t.c.ServiceOn(t.n).Instance.Incompatible; {
+	case t.Withdrawn || t.Failure != "":
+	case incompatible != "":
+		end.Reason = "the replica can no longer be promoted, because " + incompatible
+	case t.Task == model.OpHostReboot && t.n.View.Status.Host.WhyReboot() != "":
+		end.Reason = "the host still needs a reboot after its reboot: " + t.n.View.Status.Host.WhyReboot()
+	}
+	p.move(end)
+}
+
+// keepsRoleInTurn reports whether the primary may be down for its host's turn, with consent. A
+// failover would lose what the operator chose the outage to keep.
+func keepsRoleInTurn(c *facts.Cluster) bool {
+	t := c.State.Turns[c.State.Primary.Node]
+	// After a failed command the database may still be down, and repair must get to start it.
+	return t.InPlace && t.Phase != model.TurnWaiting &&
+		(t.Failure == "" || t.Phase == model.TurnReturning && c.Elapsed(t.Since) < facts.StallAfter)
+}
+
+// awaitHosts returns a wait if a rollout must yield to a host that is down on purpose.
+func awaitHosts(c *facts.Cluster) *model.Wait {
+	switch id := c.State.ActiveTurn(); {
+	case c.State.Turns[id].Phase == model.TurnGranted:
+		return wait("turn", id, "the rollout is waiting for the turn of host %s to end", c.Name(id))
+	case c.State.Shutdown != nil:
+		return wait("shutdown", "", "the rollout is waiting for the cluster to start")
+	case c.State.WantsStop() && c.State.Initialised:
+		return wait("shutdown", "", "the rollout is waiting, because the desired state stops the cluster; "+
+			"publish one without `stopped: true` to go on")
+	}
+	return nil
+}
