@@ -55,6 +55,9 @@ var (
 		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 0.7}
 	majorHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=major deb",
 		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 1.2}
+	// Each host unpacks a whole release of Debian.
+	upgradableHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=upgradable deb",
+		wrappers: []string{"lab run 3"}, memory: "3G", typicalLoad: 1}
 	postgresSites = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 )
@@ -240,6 +243,8 @@ var table = []stage{
 	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
 		tests: "PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},
+	{name: "PostgreSQL from Debian 12 to 13", covers: turnCode + "[cC]ollation", suite: upgradableHosts,
+		tests: "PostgreSQLMovesToDebian13"},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom"},
 	{name: "PostgreSQL backups on hosts", covers: postgresCode + backupCode, suite: postgresHosts, split: true, needs: "s3",
 		tests: "PostgreSQLBackupsOnHosts PostgreSQLBackupFaultsOnHosts PostgreSQLDisasterRecoveryOnHosts"},

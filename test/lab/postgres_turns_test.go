@@ -129,36 +129,6 @@ func (s postgresCluster) losePrimaryInTurn(t *testing.T, rec *harness.Recorder) 
 	}
 }
 
-// rebuildForNewCollation runs docs/postgresql/new-operating-system.md. Instead of a new library, a
-// change of the catalog gives the database another order: Swedish sorts ä after z.
-func (s postgresCluster) rebuildForNewCollation(t *testing.T) {
-	const page, psql = "postgresql/new-operating-system.md", "runuser -u postgres -- psql -XAtq -v ON_ERROR_STOP=1 "
-	const amcheck = psql + `-d words -c "select bt_index_check('words_pkey')"`
-	const visit = "runuser -u nobody -- psql -Xw -h localhost -d 'dbname=words user=reader password=reader' -c ''"
-	before := s.awaitHealthy(t)
-	old, to := harness.PrimaryHost(before), harness.Replicas(before)[0]
-	s.run(t, old, psql+`<<'END'
-create role reader login password 'reader';
-create database words template template0 locale_provider icu icu_locale sv connection limit 7;
-\c words
-create extension amcheck;
-create table words (word text primary key);
-insert into words values ('a'), ('ä'), ('z');
-update pg_database set daticulocale = 'de', datcollversion = '1' where datname = 'words';
-END
-`+visit)
-	s.mustFail(t, old, amcheck, "invariant violated")
-	if out := s.run(t, old, guideBlocks(t, page, "1. Estimate the downtime")[0]); !strings.Contains(out, "words: index words_pkey") {
-		t.Errorf("the index is not listed: %s", out)
-	}
-	steps := guideBlocks(t, page, "3. Switch over and rebuild")
-	t.Log(s.run(t, old, strings.Replace(steps[0], "n2", to, 1)))
-	s.mustFail(t, to, visit, "too many connections")
-	s.run(t, to, steps[1]+amcheck+"\n"+visit)
-	s.awaitSQL(t, to, "select datconnlimit = 7 and datcollversion <> '1' from pg_database where datname = 'words'")
-	s.awaitHealthy(t)
-}
-
 // stopCluster stops the cluster, and boots all hosts again but the primary's.
 func (s postgresCluster) stopCluster(t *testing.T) (before model.Report) {
 	before = s.awaitHealthy(t)
