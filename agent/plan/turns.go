@@ -75,7 +75,7 @@ func (t turn) advance(p *proposal) {
 		t.drop(p, "its node is leaving the cluster")
 	case t.Phase == model.TurnReturning:
 		t.awaitReturn(p)
-	case rebooted && t.Begun() && !t.Reboot && t.Task != "":
+	case rebooted && t.Begun() && !t.Reboot:
 		t.enter(p, model.TurnReturning, "the host rebooted before its command had finished")
 	case rebooted && t.Away():
 		t.enter(p, model.TurnReturning, "")
@@ -91,6 +91,10 @@ func (t turn) advance(p *proposal) {
 		t.drop(p, s.HostsHalt.String())
 	case t.Pass > 0 && !t.Begun() && !(s.Pass.Open() && s.Pass.Generation == t.Pass):
 		t.drop(p, "its pass has ended")
+	case t.Task != "" && !t.Begun() && slices.Contains(s.HostPolicy().Exclude, t.n.Name()):
+		t.drop(p, "hosts.exclude lists its node")
+	case t.Task == model.OpHostReboot && !t.Begun() && !s.HostPolicy().RebootWhenNeeded:
+		t.drop(p, "hosts.rebootWhenNeeded has been turned off")
 	case t.Phase == model.TurnWaiting:
 		t.begin(p)
 	default:
@@ -131,7 +135,8 @@ func (t turn) proceed(p *proposal) {
 	case blocked != nil:
 		p.add(blocked)
 	case t.Phase == model.TurnReserved:
-		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances", t.n.Name())
+		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances (see their status); to let "+
+			"other hosts go first, run `ferryman hosts cancel %[1]s`", t.n.Name())
 	case t.n.Primary && len(c.Steps.AbortedFences(t.At)) >= facts.MaxAttempts:
 		t.fail(p, "the switchover was aborted three times (see `ferryman events`)")
 	case len(stops) > facts.MaxAttempts*len(t.n.Member.Services):
@@ -264,7 +269,7 @@ func keepsRoleInTurn(c *facts.Cluster) bool {
 // awaitHosts returns a wait if a rollout must yield to a host that is down on purpose.
 func awaitHosts(c *facts.Cluster) *model.Wait {
 	switch id := c.State.ActiveTurn(); {
-	case c.State.Turns[id].Phase == model.TurnGranted:
+	case c.State.Turns[id].Begun() && c.State.Turns[id].Drains():
 		return wait("turn", id, "the rollout is waiting for the turn of host %s to end", c.Name(id))
 	case c.State.Shutdown != nil:
 		return wait("shutdown", "", "the rollout is waiting for the cluster to start")

@@ -42,6 +42,11 @@ func (t turn) obstacle() *model.Wait {
 	if gate := hostTaskGate(c); t.Task != "" && !t.Begun() && !gate.Open() {
 		return blocked(gate.Code, gate.Reason)
 	}
+	// Consent covers an outage, but not a restart with a library that would corrupt the indexes.
+	if o := firstNode(c.Nodes, func(o upgrade.Node) bool { return o.Incompatible != "" }); o != nil && t.staysPrimary() && !t.Begun() {
+		return blocked("turn", "the same update could corrupt the indexes of the primary, because on "+o.Name()+", "+
+			o.Incompatible+"; switch over and rebuild them, as postgresql/new-operating-system.md in the manual describes")
+	}
 	if outage := t.outage(); outage != "" && !c.State.ConsentsTo(t.Turn) {
 		return blocked("turn-consent", outage+"; to accept the outage, run `ferryman hosts continue --accept-outage "+n.Name()+"`")
 	}
@@ -63,7 +68,7 @@ func (t turn) whyClusterIsBusy() string {
 		return "its agent has not caught up with the Raft log"
 	case s.WantsStop():
 		return "the desired state stops the cluster; publish one without `stopped: true`"
-	case len(c.Updates()) > 0, !t.Force && (s.Rollout.Open() || s.Stale()) && s.Rollout != nil:
+	case len(c.Updates()) > 0, !t.Force && !t.Begun() && (s.Rollout.Open() || s.Stale()) && s.Rollout != nil:
 		return operation.ExplainRollout(s)
 	case taken != nil && !t.Force:
 		return "Ferryman is stopping a service on " + taken.Name()

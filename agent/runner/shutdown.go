@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"ferryman/dbhooks"
@@ -20,16 +21,22 @@ func (w *watcher) checkShutdown(ctx context.Context) (effect, error) {
 
 // shutDown stops the service as part of the whole cluster. The marker comes first, so that a host
 // that loses power meanwhile does not start the service again.
-func (w *watcher) shutDown(ctx context.Context) error {
+func (w *watcher) shutDown(ctx context.Context) (err error) {
 	if w.svc.KeepStopped != nil {
 		if err := w.svc.KeepStopped(true); err != nil {
 			return fmt.Errorf("cannot record that %s must stay stopped: %w", w.svc.Slot, err)
 		}
 	}
 	if engine, ok := w.svc.Engine.(dbhooks.ClusterStopper); ok {
-		return w.stopWith(ctx, engine.StopWithCluster)
+		err = w.stopWith(ctx, engine.StopWithCluster)
+	} else {
+		err = w.stop(ctx)
 	}
-	return w.stop(ctx)
+	// If the operator gives up, no step will start this service and so remove the marker.
+	if err != nil && w.svc.KeepStopped != nil && w.status().Instance.Running {
+		err = errors.Join(err, w.svc.KeepStopped(false))
+	}
+	return err
 }
 
 // allowStart removes the marker of a shutdown before a step that may start its service. No such

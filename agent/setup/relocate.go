@@ -213,6 +213,7 @@ func (m *Relocation) move(units []string) error {
 	if cfg.Database.Unit != r.Settings["unit"] {
 		return fmt.Errorf("an environment variable overrides database.unit in %s; unset it", m.settingsFile())
 	}
+	h.keepsOwners = true // the user has only renamed its own directories
 	if err := h.Apply(cfg, m.ConfigPath); err != nil {
 		return err
 	}

@@ -34,6 +34,8 @@ type Host struct {
 
 	checking bool  // list the changes instead of making them
 	changed  *bool // set by the first change, during Apply and Check
+	// keepsOwners is set if the database's user can influence the paths, and nobody reviews them.
+	keepsOwners bool
 }
 
 // Engine holds what setup can learn only from a service's engine.
@@ -408,7 +410,7 @@ func (h Host) addToGroup(name string) error {
 
 // ensureOwner creates dir if necessary and makes the user its owner, recursively if all is set.
 func (h Host) ensureOwner(name, dir string, all bool) error {
-	if h.Root != "" {
+	if h.Root != "" || h.keepsOwners {
 		return nil // an image has its own users; the units set the owner at their first start
 	}
 	u, err := user.Lookup(name)

@@ -86,7 +86,7 @@ func (l Log) CrashRestarts(node model.NodeID, svc model.ServiceStatus) (restarts
 	for i := range l.state.Ledger {
 		switch st := &l.state.Ledger[i]; {
 		case st.Node != node || st.Open():
-		case st.Op == model.OpStop && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
+		case (st.Op == model.OpStop || st.Op == model.OpShutdown) && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
 			planned = planned || st.Outcome.Done()
 		case st.Op == model.OpStart && st.Service == svc.Slot:
 			if !st.Outcome.Done() || st.Outcome.FollowsCrash() || !planned && !svc.Traits.FenceStops {
@@ -103,7 +103,7 @@ func (l Log) CrashRestarts(node model.NodeID, svc model.ServiceStatus) (restarts
 func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
 	last := l.newest(func(st *model.Step) bool {
 		retried := Failed(st) && st.Outcome.Ended.After(retriedSince)
-		stopsOrStarts := st.Op == model.OpStart && !retried || st.Op == model.OpStop ||
+		stopsOrStarts := st.Op == model.OpStart && !retried || st.Op == model.OpStop || st.Op == model.OpShutdown ||
 			st.Op == model.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
 			(stopsOrStarts && st.Service == svc.Slot || stopsForUpkeep(st, svc.Slot))

@@ -13,7 +13,7 @@ import (
 func Accept(tx *txn.Tx, old *model.Accepted) error {
 	wanted, last := tx.State.HostPolicy().Generation, tx.State.Pass
 	switch {
-	case old == nil || wanted == old.Document.Hosts.Generation || last != nil && wanted == last.Generation:
+	case old == nil || wanted == old.Document.Hosts.Generation || last != nil && wanted == last.Generation && last.Aborted == "":
 		return nil
 	case last != nil && wanted > old.Document.Hosts.Generation && wanted < last.Generation:
 		// A host runs its program only once for each number.

@@ -36,6 +36,7 @@ type desiredEditor struct {
 	before model.Report // the cluster when editing began
 
 	blocked   bool   // a preflight check has failed for the text that was last reviewed
+	stops     bool   // that text has `stopped: true`
 	published uint64 // the generation that the cluster has accepted from this command
 }
 

@@ -84,7 +84,7 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 		return err
 	}
 	edited, doc, err := e.review(edited, "the changed desired state")
-	switch {
+	switch e.stops = doc.Stopped; {
 	case err != nil:
 		return err
 	case e.blocked:
@@ -103,9 +103,8 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 // followShutdown follows the stop or the start of the cluster, if the published desired state
 // causes one, and reports whether the cluster is meant to be stopped.
 func (e *desiredEditor) followShutdown() (stopped bool, err error) {
-	r, err := e.Report(e.cmd, e.client)
-	if stopped = r.State.WantsStop(); err != nil || !stopped && e.before.State.Shutdown == nil {
-		return false, nil // followRollout outlasts an election
+	if stopped = e.stops; !stopped && e.before.State.Shutdown == nil {
+		return false, nil
 	}
 	err = follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleShutdown, shutdownResult(e.published, stopped))
 	if err == nil && stopped && e.before.State.WantsStop() {

@@ -1,10 +1,12 @@
 package changes
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
@@ -153,6 +155,7 @@ func passResult(generation uint64) func(model.Report) (bool, error) {
 // shutdownResult ends once the desired state of the given generation has stopped or started the
 // cluster.
 func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, error) {
+	var started time.Time
 	return func(r model.Report) (bool, error) {
 		refusal := slices.IndexFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "shutdown-refused" })
 		switch s := r.State; {
@@ -160,8 +163,13 @@ func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, erro
 			return false, nil
 		case s.WantsStop() != stop:
 			return true, errors.New("a newer desired state has reverted `stopped`")
-		case !stop:
+		case !stop && (s.Shutdown != nil || s.Standby != nil || r.AssessWrites().CanCommit()):
 			return s.Shutdown == nil, nil
+		case !stop: // the primary may be about to open
+			if started = cmp.Or(started, r.Time); r.Time.Sub(started) < time.Minute {
+				return false, nil
+			}
+			return true, errors.New("the cluster has been started, but accepts no writes: " + r.AssessWrites().Reason)
 		case refusal >= 0:
 			return true, errors.New(r.Decision.Waits[refusal].Reason + "; until then, the stop remains pending")
 		default:

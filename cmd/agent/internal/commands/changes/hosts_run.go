@@ -168,7 +168,7 @@ func withAgents(c *cobra.Command, k *cli.Console, h *turn.Holder, neighbours []c
 			client, err := rpc.DialControl(cfg.ControlSocket)
 			if err == nil {
 				defer client.Close()
-				err = k.Within(c, func(ctx context.Context) error { _, err := client.Local(ctx); return err })
+				err = turn.AwaitAgent(c.Context(), client)
 			}
 			if err != nil {
 				return cli.Exitf(cli.ExitUnreachable, "the agent of %s on this host is not responding, so its cluster "+

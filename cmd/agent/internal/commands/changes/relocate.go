@@ -89,8 +89,9 @@ func (r *relocator) run() error {
 		AsUser:     r.renameAs,
 	}
 	m.Unhold = func(major string) error { return unholdMajor(c.Context(), m.Host, major) }
-	needed, err := m.Resume()
-	if err == nil && !needed {
+	resumed, err := m.Resume()
+	needed := resumed
+	if err == nil && !resumed {
 		needed, err = r.plan(m)
 	}
 	if err != nil {
@@ -128,7 +129,15 @@ func (r *relocator) run() error {
 	h.Turn.Force, h.Reason, h.For = r.force, "relocate", model.Duration(relocationTime)
 	return withTurnLock(c, &r.Console, h.Turn.Task == "", func() error {
 		return withAgents(c, &r.Console, h, nil, func() error { // other instances keep running
-			return runInTurn(c, &r.Console, h, model.RebootNever, work)
+			return runInTurn(c, &r.Console, h, model.RebootNever, func() error {
+				if !resumed { // the wait may have outlasted the plan
+					r.force = true // the turn has dealt with outages
+					if needed, err := r.plan(m); err != nil || !needed {
+						return err
+					}
+				}
+				return work()
+			})
 		})
 	})
 }

@@ -42,7 +42,7 @@ type seat struct {
 
 // Holder holds the turns of one host.
 type Holder struct {
-	// Turn is the request in the cluster of the first agent. The others get no Task or Pass.
+	// Turn is the request in the cluster of the first agent.
 	Turn   model.TurnRequest
 	Reason string
 	For    model.Duration
@@ -77,6 +77,14 @@ func (h *Holder) Join(ctx context.Context, agents ...Agent) error {
 	// Every host takes its turns in the same order, so no two wait for each other.
 	slices.SortFunc(h.seats, func(a, b *seat) int { return strings.Compare(a.cluster, b.cluster) })
 	return nil
+}
+
+// AwaitAgent waits for an agent that may be starting.
+func AwaitAgent(ctx context.Context, agent Agent) error {
+	return repeat(ctx, patience, func(ctx context.Context) error {
+		_, err := agent.Local(ctx)
+		return err
+	})
 }
 
 // inspect returns an agent's report with the leader's state, because an agent that has just started
@@ -150,8 +158,10 @@ func (h *Holder) request(ctx context.Context) error {
 	h.Turn.Token, h.Turn.Deferred, h.Turn.Reserve = rand.Text(), len(h.seats) > 1, len(h.seats) > 1
 	for _, s := range h.seats {
 		r := model.Request{Kind: model.RequestTurn, Reason: h.Reason, For: h.For, BootID: s.boot, Turn: h.Turn}
-		if r.Turn.Withdrawn = again; !s.own { // consent in the desired state holds for its own cluster
-			r.Turn.Task, r.Turn.Pass = "", 0
+		// Work that Ferryman starts obeys the windows, pause and exclusions of every cluster on the
+		// host, but belongs to the pass or policy of only one.
+		if r.Turn.Withdrawn = again; !s.own && r.Turn.Task != "" {
+			r.Turn.Task, r.Turn.Pass = model.OpHostUpdate, 0
 		}
 		if err := h.send(ctx, s, r); err != nil {
 			return err

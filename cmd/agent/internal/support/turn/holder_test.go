@@ -79,11 +79,16 @@ func (c *cluster) ReportNow(context.Context) (model.Report, error) {
 type host struct {
 	log         *[]string
 	needsReboot string
+	busyUntil   time.Time // of the package manager
 }
 
 func (h host) WhyReboot() string             { return h.needsReboot }
+func (h host) IsChangingPackages() bool      { return time.Now().Before(h.busyUntil) }
 func (host) IsStopping(context.Context) bool { return false }
 func (h host) Reboot(context.Context) error {
+	if h.IsChangingPackages() {
+		return errors.New("the reboot has interrupted the package manager")
+	}
 	*h.log = append(*h.log, "reboot")
 	return nil
 }
@@ -129,7 +134,7 @@ func TestHolder(t *testing.T) {
 			if err := h.Join(ctx, agents...); err != nil {
 				t.Fatal(err)
 			}
-			rebooting, err := h.Run(ctx, host{&log, tt.needsReboot}, tt.mode, func() error {
+			rebooting, err := h.Run(ctx, host{&log, tt.needsReboot, time.Now().Add(time.Minute)}, tt.mode, func() error {
 				log = append(log, "work")
 				return tt.failure
 			})

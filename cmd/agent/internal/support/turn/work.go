@@ -1,6 +1,7 @@
 package turn
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,9 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/installer"
 	"ferryman/internal/host/osinfo"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -17,6 +20,8 @@ import (
 type Host interface {
 	// WhyReboot returns why the host needs a reboot, or "".
 	WhyReboot() string
+	// IsChangingPackages reports whether the package manager is running.
+	IsChangingPackages() bool
 	// IsStopping reports whether a shutdown has begun or is scheduled.
 	IsStopping(context.Context) bool
 	// Reboot begins a reboot, and returns early enough for the caller to report that.
@@ -48,7 +53,9 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 		}
 		return host.WhyReboot()
 	}
-	h.Turn.Reboot = work == nil && whyReboot() != ""
+	if h.Turn.Reboot = work == nil && whyReboot() != ""; h.Turn.Reboot {
+		h.awaitPackageManager(ctx, host)
+	}
 	if err := h.Acquire(ctx); err != nil {
 		_ = giveBack(model.TurnRequest{Withdrawn: true}, "") // there may be nothing to give back
 		return false, err
@@ -56,9 +63,8 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 	if work != nil {
 		wasStopping := host.IsStopping(ctx) // as for a shutdown that is scheduled for tonight
 		failed := work()
-		// An operator's command may end with a reboot, which then interrupts it.
-		interrupted := h.Turn.Task == "" && ctx.Err() != nil
-		if (failed == nil || interrupted) && !wasStopping && host.IsStopping(context.WithoutCancel(ctx)) {
+		// An operator's command may end by starting a reboot.
+		if failed == nil && !wasStopping && host.IsStopping(context.WithoutCancel(ctx)) {
 			_ = giveBack(model.TurnRequest{Reboot: true}, "") // the new boot ends the turn in any case
 			return true, nil
 		}
@@ -76,7 +82,8 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 	if !h.Turn.Reboot {
 		return false, giveBack(model.TurnRequest{}, "")
 	}
-	if err := h.checkStillStopped(ctx); err != nil {
+	h.awaitPackageManager(ctx, host)
+	if err := cmp.Or(context.Cause(ctx), h.checkStillStopped(ctx)); err != nil {
 		return false, errors.Join(err, giveBack(model.TurnRequest{Withdrawn: true}, ""))
 	}
 	if err := host.Reboot(ctx); err != nil {
@@ -85,11 +92,22 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 	return true, nil
 }
 
+// awaitPackageManager keeps a reboot from interrupting the installation of a kernel or boot loader.
+func (h *Holder) awaitPackageManager(ctx context.Context, host Host) {
+	for host.IsChangingPackages() && ctx.Err() == nil {
+		h.sayOnce("the reboot is waiting for the package manager to finish")
+		wait.Sleep(ctx, time.Second)
+	}
+}
+
 // ThisHost is the Host on which this process runs.
 type ThisHost struct{}
 
 // WhyReboot implements Host.
 func (ThisHost) WhyReboot() string { return osinfo.Root("/").WhyReboot() }
+
+// IsChangingPackages implements Host.
+func (ThisHost) IsChangingPackages() bool { return installer.ManagerIsBusy() }
 
 // IsStopping implements Host.
 func (ThisHost) IsStopping(ctx context.Context) bool {
