@@ -21,5 +21,8 @@ func TestLockIsSeenWithoutOpeningTheFile(t *testing.T) {
 		if got := anyLocked([]string{f.Name() + ".missing", f.Name()}); got != (kind == syscall.F_WRLCK) {
 			t.Errorf("lock type %d: got %t", kind, got)
 		}
+		if got := isLocked(f.Name()); got != (kind == syscall.F_WRLCK) {
+			t.Errorf("lock type %d: got %t with the file opened", kind, got)
+		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -108,7 +109,22 @@ func (c Client) startUnit(ctx context.Context, r Request, unit string, minimal m
 var transactionLocks = []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/rpm/.rpm.lock"}
 
 // ManagerIsBusy reports whether the host's package manager is known to be changing packages.
-func ManagerIsBusy() bool { return anyLocked(transactionLocks) }
+func ManagerIsBusy() bool {
+	return slices.ContainsFunc(transactionLocks, isLocked) || anyLocked(transactionLocks)
+}
+
+// isLocked reports whether a file has a write lock, if this process may open it. Unlike anyLocked,
+// it also works on overlayfs.
+func isLocked(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	const testLock = 36 // F_OFD_GETLK
+	lock := syscall.Flock_t{Type: syscall.F_RDLCK}
+	return syscall.FcntlFlock(f.Fd(), testLock, &lock) == nil && lock.Type != syscall.F_UNLCK
+}
 
 // anyLocked reports whether one of the files has a write lock. It reads /proc/locks, because only
 // root may open the files. It compares only inode numbers, because stat and /proc/locks report

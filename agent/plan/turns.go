@@ -170,8 +170,14 @@ func (t turn) prepare(p *proposal) {
 	_, spare := upgrade.Demotion(c.Nodes, n.ID(), false)
 	voters, votes := c.View.Voters(), n.Suffrage == model.Voter
 	leavesSyncSet := c.State.Primary.SyncReplicas > 0 && !n.Settings.Synchronous() && c.State.Settings(n.ID()).Synchronous()
+	primary := c.PrimaryService()
+	switchesOver := n.Primary && !t.InPlace && canSwitch && primary.Instance.Writable
+	// A preflight updates what a switchover would lose, which the status has from minutes ago.
+	check := onService(c, model.OpPreflight, n.ID(), primary.Slot, primary.Selected)
 	switch step, hasStep := t.nextServiceStep(); {
-	case n.Primary && !t.InPlace && canSwitch && c.PrimaryService().Instance.Writable:
+	case switchesOver && primary.Traits.Can(model.OpPreflight) && !t.Force && !t.Begun() && !c.Steps.AttemptsOf(check, t.FirstStep).AnyDone():
+		p.attempt(c, check, t.FirstStep)
+	case switchesOver:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: candidate.ID(), By: byTurn})
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() }):
 		waitFor("an operation on its node to finish")

@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -22,6 +23,14 @@ func (x *sit) asks(name string, phase model.TurnPhase, request model.TurnRequest
 
 func (x *sit) booted(name, boot string) *sit {
 	return x.view(name, func(v *model.NodeView) { v.Status.Host = &model.HostStatus{Boot: boot} })
+}
+
+func TestTurnChecksThePrimaryBeforeItsSwitchover(t *testing.T) {
+	t.Parallel()
+	d := calm(3).asks("n1", model.TurnPreparing, model.TurnRequest{})
+	if got := acts(plan.Next(d.s, d.v, t0)); !strings.HasPrefix(got, "preflight n1") {
+		t.Errorf("got %q", got)
+	}
 }
 
 func TestTurns(t *testing.T) {

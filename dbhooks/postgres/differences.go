@@ -20,13 +20,14 @@ import (
 const (
 	surveyEvery = 5 * time.Minute
 	// While a collation library differs from the primary's, a new index can rule out a promotion.
+	// An operator who has rebuilt the indexes also expects their warning to end.
 	urgentSurveyEvery = 30 * time.Second
 	surveyTime        = 30 * time.Second
 )
 
 func (e *Engine) isSurveyDue() bool {
 	age := time.Since(e.upkeep.surveyed)
-	return age >= surveyEvery || age >= urgentSurveyEvery && e.collations.Differs()
+	return age >= surveyEvery || age >= urgentSurveyEvery && (e.collations.Differs() || e.upkeep.staleIndexes)
 }
 
 // setDiffers records the warnings about what would behave differently after this server gains or
@@ -94,6 +95,7 @@ func (e *Engine) survey(ctx context.Context, in session.Info) ([]string, error) 
 			}
 		}
 	}
+	e.upkeep.staleIndexes = len(sorted) > 0
 	err = cmp.Or(err, e.collations.SetUsers(users, err == nil))
 	if !in.Replica {
 		return report.List("unlogged tables in database %s will be empty after a "+

@@ -16,14 +16,15 @@ import (
 
 // upkeep is the state that one round of Tend passes to the next. Only Tend uses it.
 type upkeep struct {
-	of          dbhooks.Marker // the role to which the other fields apply
-	stuck       postmaster.Stragglers
-	surveyed    time.Time // when the databases were last surveyed
-	differences []string  // what would differ after a switchover
-	audited     time.Time // when overrides was last updated
-	overrides   []string
-	counted     time.Time // when lockout was last updated
-	lockout     string    // why new clients cannot connect
+	of           dbhooks.Marker // the role to which the other fields apply
+	stuck        postmaster.Stragglers
+	surveyed     time.Time // when the databases were last surveyed
+	differences  []string  // what would differ after a switchover
+	staleIndexes bool      // among them is a collation version
+	audited      time.Time // when overrides was last updated
+	overrides    []string
+	counted      time.Time // when lockout was last updated
+	lockout      string    // why new clients cannot connect
 }
 
 // ProbeDisk checks that the disks accept writes, for Status to report. The agent calls it once a

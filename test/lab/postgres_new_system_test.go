@@ -43,9 +43,7 @@ func TestPostgreSQLMovesToDebian13(t *testing.T) {
 	}
 	after := s.awaitHealthy(t)
 	s.onAll(t, "grep -q trixie /etc/os-release; "+checkWords)
-	if out := s.ferryman(t, old, "status"); strings.Contains(out, "collation") {
-		t.Errorf("a warning remains:\n%s", out)
-	}
+	s.awaitOutputOnAll(t, "ferryman status | grep -c collation", "0")
 	rec.Verify(t, after, postgresReader{})
 }
 

@@ -73,7 +73,7 @@ func Continue(tx *txn.Tx, r model.Request) error {
 		if err != nil {
 			return err
 		} else if !ok {
-			return txn.Refuse("%s is not waiting for a turn; see `ferryman hosts`", m.Name)
+			return txn.Refuse("%s is not waiting for a turn; see `ferryman hosts status`", m.Name)
 		}
 		t.AcceptOutage = true
 		tx.State.Turns[m.ID] = t
@@ -84,7 +84,7 @@ func Continue(tx *txn.Tx, r model.Request) error {
 	case pass.Open() && !pass.Continue && len(pass.Done) > 0:
 		pass.Continue = true
 	default:
-		return txn.Refuse("work on the hosts is neither halted nor observing a canary; see `ferryman hosts`")
+		return txn.Refuse("work on the hosts is neither halted nor observing a canary; see `ferryman hosts status`")
 	}
 	return nil
 }

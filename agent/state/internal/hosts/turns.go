@@ -104,7 +104,7 @@ func GiveBack(tx *txn.Tx, m model.Member, r model.Request) error {
 func CancelTurn(tx *txn.Tx, m model.Member, r model.Request) error {
 	t, ok := tx.State.Turns[m.ID]
 	if !ok {
-		return txn.Refuse("%s neither has a turn nor waits for one; see `ferryman hosts`", m.Name)
+		return txn.Refuse("%s neither has a turn nor waits for one; see `ferryman hosts status`", m.Name)
 	}
 	why := "its turn was cancelled by " + r.By
 	if t.Begun() || t.Task != "" { // a task would be started again

@@ -179,8 +179,10 @@ func (h *Holder) reserve(ctx context.Context) error {
 		if err := h.advance(ctx, model.TurnRequest{Reserve: true}, s); err != nil {
 			return err
 		}
-		err := h.await(ctx, h.seats[:i+1], func(other *seat, t model.Turn) (bool, error) {
-			if other != s && t.Phase == model.TurnWaiting {
+		err := h.await(ctx, func(other *seat, t model.Turn) (bool, error) {
+			if slices.Index(h.seats, other) > i { // it is watched only in case its cluster drops it
+				return true, nil
+			} else if other != s && t.Phase == model.TurnWaiting {
 				return false, errRequeued
 			}
 			return t.Phase == model.TurnReserved, nil
@@ -193,7 +195,7 @@ func (h *Holder) reserve(ctx context.Context) error {
 }
 
 func (h *Holder) awaitGrants(ctx context.Context) error {
-	return h.await(ctx, h.seats, func(_ *seat, t model.Turn) (bool, error) {
+	return h.await(ctx, func(_ *seat, t model.Turn) (bool, error) {
 		if len(h.seats) > 1 && (t.Phase == model.TurnWaiting || t.Phase == model.TurnReserved) {
 			return false, errRequeued
 		}
@@ -229,7 +231,11 @@ func (h *Holder) advance(ctx context.Context, turn model.TurnRequest, seats ...*
 func (h *Holder) GiveBack(ctx context.Context, turn model.TurnRequest, failure string) (err error) {
 	turn.Token = h.Turn.Token
 	for _, s := range h.seats {
-		err = errors.Join(err, h.send(ctx, s, model.Request{Kind: model.RequestEndTurn, Reason: failure, Turn: turn}))
+		r := model.Request{Kind: model.RequestEndTurn, Turn: turn}
+		if s.own || !turn.Withdrawn { // an unused turn has done no harm to the other clusters
+			r.Reason = failure
+		}
+		err = errors.Join(err, h.send(ctx, s, r))
 	}
 	return err
 }
@@ -274,14 +280,14 @@ func (s *seat) ending(r model.Report) (model.Event, bool) {
 }
 
 // await waits until ready holds for the turns of all seats in one round.
-func (h *Holder) await(ctx context.Context, seats []*seat, ready func(*seat, model.Turn) (bool, error)) error {
+func (h *Holder) await(ctx context.Context, ready func(*seat, model.Turn) (bool, error)) error {
 	for ; ; wait.Sleep(ctx, pollInterval) {
 		all := true
-		for _, s := range seats {
+		for _, s := range h.seats {
 			err := h.poll(ctx, s, func(r model.Report) (bool, error) {
 				t := r.State.Turns[s.node]
 				if e, ended := s.ending(r); ended && t.Token == "" {
-					return false, fmt.Errorf("%w: %s", model.ErrRefused, e.Text)
+					return false, fmt.Errorf("%w: in cluster %s, %s", model.ErrRefused, model.ClusterName(s.cluster), e.Text)
 				} else if t.Token != h.Turn.Token || r.State.LastEvent < s.seen { // the report is older than the request
 					return false, nil
 				} else if t.Failure != "" {

@@ -57,7 +57,11 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 		h.awaitPackageManager(ctx, host)
 	}
 	if err := h.Acquire(ctx); err != nil {
-		_ = giveBack(model.TurnRequest{Withdrawn: true}, "") // there may be nothing to give back
+		var refusal string
+		if h.Turn.Pass > 0 && errors.Is(err, model.ErrRefused) { // the pass would only ask again
+			refusal = model.TrimRefusal(err).Error()
+		}
+		_ = giveBack(model.TurnRequest{Withdrawn: true}, refusal) // there may be nothing to give back
 		return false, err
 	}
 	if work != nil {
