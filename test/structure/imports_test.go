@@ -439,7 +439,7 @@ var folders = []struct {
 		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
 		"model", "upgrade",
 	}},
-	{cmd + "support/turn", []string{"agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
+	{cmd + "support/turn", []string{"agent/installer", "agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
 	{cmd + "support/view", []string{
 		"agent/rpc", "agent/source", cmd + "cli", "internal/fleet", "internal/text/redact",
 		"internal/text/render", "model",

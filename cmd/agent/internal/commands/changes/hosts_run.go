@@ -69,6 +69,8 @@ ferryman hosts run --reboot always`,
 		}}
 	k.AddFlags(c)
 	c.Flags().SetInterspersed(false)
+	limit := c.Flags().Lookup("timeout")
+	limit.Usage, limit.DefValue = "how long to wait for the turn (default: no limit)", "0"
 	c.Flags().StringVar(&mode, "reboot", string(model.RebootAuto), "when to reboot afterwards: auto, always or never")
 	c.Flags().BoolVar(&h.Turn.AcceptOutage, "accept-outage", false, "go on even if clients cannot be served while this host is down")
 	c.Flags().DurationVar(&allowed, "for", 0, "how long the host may take until it is healthy again (default: hosts.timeout)")
@@ -81,7 +83,7 @@ func runInTurn(c *cobra.Command, k *cli.Console, h *turn.Holder, mode model.Rebo
 	ctx, cancel := context.WithCancelCause(c.Context())
 	defer cancel(nil)
 	timer := time.AfterFunc(k.Timeout, func() {
-		cancel(cli.Exitf(cli.ExitRefused, "this host did not get its turn within %s; nothing was changed", k.Timeout))
+		cancel(cli.Exitf(cli.ExitRefused, "this host did not get its turn within %s; the command was not run, and the host was not rebooted", k.Timeout))
 	})
 	defer timer.Stop()
 	if !c.Flags().Changed("timeout") {

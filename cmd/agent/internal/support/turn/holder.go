@@ -38,6 +38,7 @@ type seat struct {
 	boot    string
 	own     bool
 	seen    uint64 // the last event before the turn was requested
+	said    string
 }
 
 // Holder holds the turns of one host.
@@ -53,7 +54,6 @@ type Holder struct {
 
 	seats   []*seat
 	stopped []Agent // of the clusters that need no turn
-	said    string
 }
 
 // Join finds the host's place in the cluster of each agent. A stopped cluster needs no turn.
@@ -287,7 +287,7 @@ func (h *Holder) await(ctx context.Context, ready func(*seat, model.Turn) (bool,
 			err := h.poll(ctx, s, func(r model.Report) (bool, error) {
 				t := r.State.Turns[s.node]
 				if e, ended := s.ending(r); ended && t.Token == "" {
-					return false, fmt.Errorf("%w: in cluster %s, %s", model.ErrRefused, model.ClusterName(s.cluster), e.Text)
+					return false, fmt.Errorf("%w: %s%s", model.ErrRefused, h.in(s), e.Text)
 				} else if t.Token != h.Turn.Token || r.State.LastEvent < s.seen { // the report is older than the request
 					return false, nil
 				} else if t.Failure != "" {
@@ -314,13 +314,15 @@ func (h *Holder) poll(ctx context.Context, s *seat, done func(model.Report) (boo
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		r, err := s.ReportNow(call)
 		if cancel(); err != nil {
-			h.sayOnce("waiting for the agent and a Raft leader")
+			if ctx.Err() == nil {
+				h.sayOnce(&s.said, h.in(s)+"waiting for the agent and a Raft leader")
+			}
 			continue
 		}
 		for _, w := range r.Decision.Waits {
 			if w.Rule == model.RuleHosts && w.Node == s.node && r.State.Turns[s.node].Phase != model.TurnGranted {
 				reason, _, _ := strings.Cut(w.Reason, "; it has ") // the time left changes every second
-				h.sayOnce(reason)
+				h.sayOnce(&s.said, h.in(s)+reason)
 				break
 			}
 		}
@@ -331,17 +333,28 @@ func (h *Holder) poll(ctx context.Context, s *seat, done func(model.Report) (boo
 	return context.Cause(ctx)
 }
 
-func (h *Holder) sayOnce(text string) {
-	if text != h.said {
-		h.said = text
+func (h *Holder) sayOnce(said *string, text string) {
+	if text != *said {
+		*said = text
 		h.Say("%s", text)
 	}
+}
+
+// in returns a prefix that names the cluster of a message, if the host has several.
+func (h *Holder) in(s *seat) string {
+	if len(h.seats) == 1 {
+		return ""
+	}
+	return "in cluster " + model.ClusterName(s.cluster) + ", "
 }
 
 // send makes a request. Those about turns are safe to repeat.
 func (h *Holder) send(ctx context.Context, s *seat, r model.Request) error {
 	r.Node = string(s.node)
-	return repeat(ctx, patience, func(ctx context.Context) error { return s.Request(ctx, r) })
+	if err := repeat(ctx, patience, func(ctx context.Context) error { return s.Request(ctx, r) }); err != nil {
+		return fmt.Errorf("%s%w", h.in(s), err)
+	}
+	return nil
 }
 
 // repeat calls f until it succeeds, the cluster refuses, or limit has passed.

@@ -82,11 +82,18 @@ type host struct {
 	busyUntil   time.Time // of the package manager
 }
 
-func (h host) WhyReboot() string             { return h.needsReboot }
-func (h host) IsChangingPackages() bool      { return time.Now().Before(h.busyUntil) }
+func (h host) WhyReboot() string { return h.needsReboot }
+
+func (h host) Obstacle(context.Context) string {
+	if time.Now().Before(h.busyUntil) {
+		return "the package manager"
+	}
+	return ""
+}
+
 func (host) IsStopping(context.Context) bool { return false }
-func (h host) Reboot(context.Context) error {
-	if h.IsChangingPackages() {
+func (h host) Reboot(ctx context.Context) error {
+	if h.Obstacle(ctx) != "" {
 		return errors.New("the reboot has interrupted the package manager")
 	}
 	*h.log = append(*h.log, "reboot")

@@ -20,8 +20,8 @@ import (
 type Host interface {
 	// WhyReboot returns why the host needs a reboot, or "".
 	WhyReboot() string
-	// IsChangingPackages reports whether the package manager is running.
-	IsChangingPackages() bool
+	// Obstacle returns what a reboot would interrupt now, or "".
+	Obstacle(context.Context) string
 	// IsStopping reports whether a shutdown has begun or is scheduled.
 	IsStopping(context.Context) bool
 	// Reboot begins a reboot, and returns early enough for the caller to report that.
@@ -54,7 +54,7 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 		return host.WhyReboot()
 	}
 	if h.Turn.Reboot = work == nil && whyReboot() != ""; h.Turn.Reboot {
-		h.awaitPackageManager(ctx, host)
+		h.awaitHost(ctx, host)
 	}
 	if err := h.Acquire(ctx); err != nil {
 		var refusal string
@@ -86,7 +86,7 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 	if !h.Turn.Reboot {
 		return false, giveBack(model.TurnRequest{}, "")
 	}
-	h.awaitPackageManager(ctx, host)
+	h.awaitHost(ctx, host)
 	if err := cmp.Or(context.Cause(ctx), h.checkStillStopped(ctx)); err != nil {
 		return false, errors.Join(err, giveBack(model.TurnRequest{Withdrawn: true}, ""))
 	}
@@ -96,10 +96,11 @@ func (h *Holder) Run(ctx context.Context, host Host, mode model.RebootMode, work
 	return true, nil
 }
 
-// awaitPackageManager keeps a reboot from interrupting the installation of a kernel or boot loader.
-func (h *Holder) awaitPackageManager(ctx context.Context, host Host) {
-	for host.IsChangingPackages() && ctx.Err() == nil {
-		h.sayOnce("the reboot is waiting for the package manager to finish")
+// awaitHost keeps a reboot from interrupting other work, such as the installation of a kernel.
+func (h *Holder) awaitHost(ctx context.Context, host Host) {
+	var said string
+	for what := host.Obstacle(ctx); what != "" && ctx.Err() == nil; what = host.Obstacle(ctx) {
+		h.sayOnce(&said, "the reboot is waiting for "+what)
 		wait.Sleep(ctx, time.Second)
 	}
 }
@@ -110,8 +111,20 @@ type ThisHost struct{}
 // WhyReboot implements Host.
 func (ThisHost) WhyReboot() string { return osinfo.Root("/").WhyReboot() }
 
-// IsChangingPackages implements Host.
-func (ThisHost) IsChangingPackages() bool { return installer.ManagerIsBusy() }
+// Obstacle implements Host.
+func (ThisHost) Obstacle(ctx context.Context) string {
+	if installer.ManagerIsBusy() {
+		return "the package manager"
+	}
+	ctx, cancel := context.WithTimeout(ctx, partingTime)
+	defer cancel()
+	blocked, _ := exec.CommandContext(ctx, "busctl", "get-property", "org.freedesktop.login1", "/org/freedesktop/login1",
+		"org.freedesktop.login1.Manager", "BlockInhibited").Output() // without logind, nothing inhibits
+	if strings.Contains(string(blocked), "shutdown") {
+		return "a program that inhibits it; see `systemd-inhibit --list`"
+	}
+	return ""
+}
 
 // IsStopping implements Host.
 func (ThisHost) IsStopping(ctx context.Context) bool {
