@@ -33,6 +33,7 @@ import (
 	"ferryman/agent/internal/members/invitation"
 	"ferryman/agent/internal/members/membership"
 	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/internal/members/secrets"
 	"ferryman/agent/internal/notify/clusterinfo"
 	"ferryman/agent/internal/notify/endpoints"
 	"ferryman/agent/internal/notify/hooknotify"
@@ -82,6 +83,7 @@ type node struct {
 	clusterInfo *clusterinfo.Publisher
 	heartbeat   *heartbeat.Keeper
 	invitations *invitation.Desk
+	secrets     *secrets.Keeper
 	hooks       *hooknotify.Notifier
 	localFile   *desired.FileWatcher
 	pending     *statusboard.Probe // the installed version that awaits a restart

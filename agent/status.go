@@ -35,6 +35,7 @@ func (n *node) collectStatus() model.NodeStatus {
 			st.Problems = append(slices.Clip(st.Problems), problem)
 		}
 	}
+	addProblem(n.secrets.Problem())
 	addProblem(n.lease.Holder.Problem())
 	addProblem(n.names.Problem())
 	s := n.group.State()

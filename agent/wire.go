@@ -42,6 +42,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged, Log: log,
 	}
 	n.invitations = &invitation.Desk{Config: cfg, State: g.State, Log: log}
+	n.secrets = n.newSecretsKeeper()
 	n.heartbeat = &heartbeat.Keeper{
 		Node: cfg.Node.Name, State: g.State, Changed: g.Store.Changed, SecretsDir: cfg.Backups.SecretsDir,
 		Trusts: n.trust.Trusts, Request: controlAPI{n}.Request, Log: log,

@@ -487,3 +487,74 @@ tests:
             exp_annotations:
               summary: "A data node on n1 in orders has used over 85% of its data memory; writes fail when it is full."
               runbook: docs/availability/roles.md#scaling
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_replication_lag_bytes{cluster="orders", node="n1"}', values: '0x4 2000000000x90'}
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: FerrymanReplicationLag
+      - eval_time: 22m
+        alertname: FerrymanReplicationLag
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 in orders is over 1 GiB behind the primary."
+              runbook: docs/operations/monitoring.md#alerts
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_disk_free_bytes{cluster="orders", node="n1"}', values: '50x4 5x90'}
+      - {series: 'ferryman_database_disk_size_bytes{cluster="orders", node="n1"}', values: '100x95'}
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: FerrymanDiskSpaceLow
+      - eval_time: 17m
+        alertname: FerrymanDiskSpaceLow
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "The database on n1 in orders has under 10% of its disk free."
+              runbook: docs/operations/monitoring.md#alerts
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_warnings{cluster="orders", node="n1"}', values: '0x4 1x90'}
+    alert_rule_test:
+      - eval_time: 33m
+        alertname: FerrymanDatabaseWarnings
+      - eval_time: 37m
+        alertname: FerrymanDatabaseWarnings
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "The database on n1 in orders has warnings; see `ferryman status`."
+              runbook: docs/operations/monitoring.md#alerts
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_replication_unverified{cluster="orders", node="n1"}', values: '0x4 1x90'}
+    alert_rule_test:
+      - eval_time: 33m
+        alertname: FerrymanReplicationUnverified
+      - eval_time: 37m
+        alertname: FerrymanReplicationUnverified
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 in orders replicates without verified TLS."
+              runbook: docs/postgresql/tls.md#monitoring
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_certificate_expiry_timestamp_seconds{cluster="orders", node="n1"}', values: '9000000x4 2000000x90'}
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: FerrymanDatabaseCertificateExpires
+      - eval_time: 17m
+        alertname: FerrymanDatabaseCertificateExpires
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "The certificate of the database on n1 in orders expires within 30 days."
+              runbook: docs/postgresql/tls.md#monitoring

@@ -252,3 +252,43 @@ groups:
         annotations:
           summary: "A data node on {{ $labels.node }} in {{ $labels.cluster }} has used over 85% of its data memory; writes fail when it is full."
           runbook: docs/availability/roles.md#scaling
+
+      - alert: FerrymanReplicationLag
+        expr: max by (cluster, node) (ferryman_replication_lag_bytes) > 1073741824
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} in {{ $labels.cluster }} is over 1 GiB behind the primary."
+          runbook: docs/operations/monitoring.md#alerts
+
+      - alert: FerrymanDiskSpaceLow
+        expr: min by (cluster, node) (ferryman_database_disk_free_bytes / ferryman_database_disk_size_bytes) < 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The database on {{ $labels.node }} in {{ $labels.cluster }} has under 10% of its disk free."
+          runbook: docs/operations/monitoring.md#alerts
+
+      - alert: FerrymanDatabaseWarnings
+        expr: max by (cluster, node) (ferryman_database_warnings) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The database on {{ $labels.node }} in {{ $labels.cluster }} has warnings; see `ferryman status`."
+          runbook: docs/operations/monitoring.md#alerts
+
+      - alert: FerrymanReplicationUnverified
+        expr: max by (cluster, node) (ferryman_database_replication_unverified) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} in {{ $labels.cluster }} replicates without verified TLS."
+          runbook: docs/postgresql/tls.md#monitoring
+
+      - alert: FerrymanDatabaseCertificateExpires
+        expr: min by (cluster, node) (ferryman_database_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the database on {{ $labels.node }} in {{ $labels.cluster }} expires within 30 days."
+          runbook: docs/postgresql/tls.md#monitoring

@@ -173,6 +173,11 @@ const (
 	CAFile            = "s3-ca.pem" // optional
 )
 
+// SecretFiles returns the names of all files that Repository.SecretsDir can have.
+func SecretFiles() []string {
+	return []string{EncryptionKeyFile, AccessKeyIDFile, SecretKeyFile, CAFile}
+}
+
 // BackupSecrets are a repository's keys. They must never appear in arguments, logs, errors or
 // results.
 type BackupSecrets struct {

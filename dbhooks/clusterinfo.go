@@ -53,6 +53,19 @@ type ClusterInfo struct {
 	// MaxUndoDowntime is how long the undo of a major upgrade may block writes. It is set only on
 	// the reserve.
 	MaxUndoDowntime model.Duration `json:"maxUndoDowntime,omitempty"`
+	// TLS is set if Ferryman issues the servers' certificates.
+	TLS *ManagedTLS `json:"tls,omitempty"`
+}
+
+// ManagedTLS describes the database CA. The agent puts its key in Config.Dir.
+type ManagedTLS struct {
+	// Signer is the CA that issues certificates, and one of Trusted. All are in PEM format.
+	Signer  string   `json:"signer"`
+	Trusted []string `json:"trusted"`
+	// Names are those that the server's certificate needs besides its own address.
+	Names []string `json:"names,omitempty"`
+	// Verifiable are the Members whose certificates pass verification.
+	Verifiable []string `json:"verifiable,omitempty"`
 }
 
 // ClusterInfoListener is implemented by engines that act on a change of the ClusterInfo.

@@ -60,6 +60,8 @@ type Database struct {
 	SyncAcrossZones bool `json:"syncAcrossZones,omitempty"`
 	// Roles describes the services of each kind, for engines that have several.
 	Roles map[string]RoleSpec `json:"roles,omitempty"`
+	// TLS controls the servers' certificates.
+	TLS TLSPolicy `json:"tls,omitzero"`
 }
 
 // RoleSpec is the desired state of the services of one kind. All fields but Count require

@@ -109,6 +109,11 @@ type Instance struct {
 	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
 	// the instance unhealthy.
 	Warnings []string `json:"warnings,omitempty"`
+	// Advice lists, for `ferryman review` alone, what works but does not suit production. Each
+	// entry ends with its remedy.
+	Advice []string `json:"advice,omitempty"`
+	// TLS is nil if the engine does not report it, or has not looked yet.
+	TLS *TLSStatus `json:"tls,omitempty"`
 	// Upkeep lists the destructive maintenance tasks that the instance needs.
 	Upkeep []Upkeep `json:"upkeep,omitempty"`
 	// LastError is the last fatal line in the log of a server that is down or cannot replicate.

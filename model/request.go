@@ -67,4 +67,6 @@ type Request struct {
 	AcceptLoss bool `json:"acceptLoss,omitempty"`
 	// Turn accompanies the requests about turns.
 	Turn TurnRequest `json:"turn,omitzero"`
+	// CA accompanies the requests about the database CA.
+	CA CARequest `json:"ca,omitzero"`
 }

@@ -111,6 +111,8 @@ type State struct {
 	Pass      *HostPass  `json:"pass,omitempty"`
 	HostsHalt *HostsHalt `json:"hostsHalt,omitempty"`
 	Shutdown  *Shutdown  `json:"shutdown,omitempty"`
+	// DatabaseCA is nil until database.tls.managed has been set. It requires FormatDatabaseCA.
+	DatabaseCA *DatabaseCA `json:"databaseCA,omitempty"`
 	// Scheduled is set by `ferryman switchover --at`.
 	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
 	// Backups is nil without a backups block. Restore is the current or latest restore.

@@ -50,6 +50,9 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 	if p, ok := backend.(Preflighter); ok {
 		optional = append(optional, handle(s, callPreflight, p.Preflight))
 	}
+	if sharer, ok := backend.(SecretsSharer); ok {
+		optional = append(optional, command(s, callShare, sharer.ShareSecrets))
+	}
 	if m, ok := backend.(MoveConfirmer); ok {
 		optional = append(optional, command(s, callConfirmMove, func(ctx context.Context, _ none) error {
 			return m.ConfirmMove(ctx)

@@ -240,6 +240,10 @@ type Invitation struct {
 	Signed bool `json:"signed,omitempty"`
 	// Full reports that the cluster has as many database nodes as its desired state asks for.
 	Full bool `json:"full,omitempty"`
+	// Memory is how much the member's host has, and FixedMemory how much the database allocates.
+	// Each is zero if it is unknown.
+	Memory      model.Bytes `json:"memory,omitempty"`
+	FixedMemory model.Bytes `json:"fixedMemory,omitempty"`
 	// HasSecrets reports that the token can fetch the secrets from this member, once.
 	HasSecrets bool `json:"hasSecrets,omitempty"`
 	// Secrets is set only in response to a SecretsProof.

@@ -63,6 +63,9 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 	if i, ok := b.(Inviter); ok {
 		optional = append(optional, handle(s, callInvite, i.Invite))
 	}
+	if e, ok := b.(SecretsExchanger); ok {
+		optional = append(optional, handle(s, callExchange, e.ExchangeSecrets))
+	}
 	if p, ok := b.(Preflighter); ok {
 		optional = append(optional, handle(s, callPreflight, p.Preflight))
 	}

@@ -39,6 +39,8 @@ const (
 	callStop         = "Stop"
 	callDiscard      = "Discard"
 	callPreflight    = "Preflight"
+	callExchange     = "ExchangeSecrets"
+	callShare        = "ShareSecrets"
 	callInvite       = "Invite"
 	callConfirmMove  = "ConfirmMove"
 )

@@ -106,6 +106,9 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	}
 	add(cfg.TLS.Dir, filepath.Dir(cfg.ControlSocket))
 	add(cfg.Backups.Directories...)
+	if len(dbs) > 0 { // for `ferryman backups enable`; the directory's owner decides
+		add(cfg.Backups.SecretsDir)
+	}
 	if len(dbs) == 0 {
 		if len(writes) == 0 {
 			return nil

@@ -137,6 +137,26 @@ func (c *checker) database(d model.Document) {
 		"durability is set to `required`, but a cluster of %d nodes cannot have %d synchronous "+
 			"replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
 	c.roles(d)
+	c.tls(db)
+}
+
+// certificateName matches a host name, which may begin with a wildcard.
+var certificateName = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*$`)
+
+func (c *checker) tls(db model.Database) {
+	const maxNames = 100
+	c.refuse(db.TLS.Managed && !builtin.Resolve(db.Engine).ManagedTLS, "database.tls.managed",
+		"this key requires database.engine to be postgresql")
+	c.refuse(len(db.TLS.Names) > 0 && !db.TLS.Managed, "database.tls.names", "this key requires database.tls.managed")
+	c.refuse(len(db.TLS.Names) > maxNames, "database.tls.names", "there may be at most %d names", maxNames)
+	for i, name := range db.TLS.Names {
+		c.refuse(net.ParseIP(name) == nil && !certificateName.MatchString(name), fmt.Sprintf("database.tls.names[%d]", i),
+			"%q is neither a host name nor an IP address", short(name))
+	}
+	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
+		c.refuse(db.TLS.Managed && slices.Contains([]string{"ssl", "ssl_cert_file", "ssl_key_file"}, strings.ToLower(name)),
+			"database.parameters["+short(name)+"]", "database.tls.managed sets this parameter; remove one of the two")
+	}
 }
 
 func (c *checker) release(key string, r model.Release) {

@@ -34,7 +34,7 @@ func applyRequest(tx *txn.Tx, r model.Request) error {
 // unannounced lists the requests that cause no event, or only events of their own.
 var unannounced = []model.RequestKind{
 	model.RequestMaintain, model.RequestUseToken, model.RequestToken, model.RequestAdmit, model.RequestNote,
-	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn,
+	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn, model.RequestAddCA, model.RequestCertified,
 }
 
 // commandNames maps request kinds to the commands that make them, where the two differ.
@@ -64,6 +64,8 @@ var commandNames = map[model.RequestKind]string{
 	model.RequestReleaseReserve:     "rollout release-reserve",
 	model.RequestCancelTurn:         "hosts cancel",
 	model.RequestContinueHosts:      "hosts continue",
+	model.RequestRotateCA:           "certs database-ca --rotate",
+	model.RequestConfirmCA:          "certs database-ca --confirm",
 	model.RequestAbortHosts:         "hosts abort",
 }
 
@@ -96,7 +98,7 @@ func advise(tx *txn.Tx, kind model.RequestKind, effect string) string {
 var needMember = []model.RequestKind{
 	model.RequestSwitchover, model.RequestReinit, model.RequestRestartNode, model.RequestCancelReinit,
 	model.RequestCancelRestart, model.RequestAdopt, model.RequestLeave, model.RequestMaintain, model.RequestNote,
-	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn, model.RequestCancelTurn,
+	model.RequestTurn, model.RequestAdvanceTurn, model.RequestEndTurn, model.RequestCancelTurn, model.RequestCertified,
 }
 
 func dispatchRequest(tx *txn.Tx, r model.Request) error {
@@ -130,6 +132,8 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		return hosts.Continue(tx, r)
 	case model.RequestAbortHosts:
 		return hosts.AbortPass(tx, r)
+	case model.RequestAddCA, model.RequestCertified, model.RequestRotateCA, model.RequestConfirmCA:
+		return members.ChangeCA(tx, m, r)
 	case model.RequestAdopt:
 		switch {
 		case tx.State.Primary.Epoch > 0:

@@ -1,6 +1,8 @@
 package telemetry_test
 
 import (
+	"regexp"
+	"testing"
 	"time"
 
 	"ferryman/agent/telemetry"
@@ -61,6 +63,26 @@ func facts() telemetry.Facts {
 					"a1": {Status: status, Known: true, Reachable: true, CaughtUp: true},
 					"b2": {Known: true},
 					"c3": {Known: true, Reachable: true}}}},
+	}
+}
+
+// postgresFacts returns the facts of a leader whose database has a disk, a certificate, a replica
+// and a collation that differs.
+func postgresFacts() telemetry.Facts {
+	f := facts()
+	in := &f.Status.Services[0].Instance
+	in.History, in.Position, in.Differs = "1", 100, []string{"its collation version differs"}
+	in.Detail, in.TLS = &model.Detail{Disk: &model.Disk{Free: 5, Size: 100}}, &model.TLSStatus{Ends: now}
+	replica := service(model.RoleReplica)
+	replica.Instance.History = "1"
+	f.Report.View.Nodes["c3"] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{Services: []model.ServiceStatus{replica}}}
+	return f
+}
+
+func TestWarningsIncludeDifferences(t *testing.T) {
+	t.Parallel()
+	if got := scrape(t, postgresFacts()); !regexp.MustCompile(`(?m)^ferryman_database_warnings\{.*\} 1$`).MatchString(got) {
+		t.Error(got)
 	}
 }
 

@@ -137,7 +137,8 @@ func (p *page) services(s model.NodeStatus, node string, reserve bool) {
 		p.of(node, "database_unobservable", "Whether the database is running but cannot be queried.",
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
-			float64(len(in.Warnings)), "slot", slot)
+			float64(len(in.Warnings)+len(in.Differs))+truth(in.Incompatible != ""), "slot", slot)
+		p.storageAndTLS(in, node, slot)
 		p.of(node, "database_epoch", "Epoch in which the database was last promoted or made a replica. "+
 			"The epoch increases with each new primary.", float64(in.Epoch), "slot", slot)
 		for _, role := range []model.Role{model.RolePrimary, model.RoleReplica} {

@@ -54,7 +54,7 @@ func TestAlertsUseOnlyExportedMetrics(t *testing.T) {
 	guarded := facts()
 	guarded.Report.Writes = model.Writes{Status: model.WritesUnavailable, Since: now}
 	exported := scrape(t, guarded) + scrape(t, backupFacts())
-	exported += scrape(t, withTopology()) + scrape(t, reserveFacts())
+	exported += scrape(t, withTopology()) + scrape(t, reserveFacts()) + scrape(t, postgresFacts())
 	name := regexp.MustCompile(`ferryman_[a-z_]+`)
 	for _, r := range rules(t) {
 		found := name.FindAllString(r.Expr, -1)

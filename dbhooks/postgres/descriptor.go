@@ -28,6 +28,7 @@ func Descriptor() engine.Descriptor {
 		ClusterEndpoints: true,
 		StandbyCluster:   true,
 		ArchivesLog:      true,
+		ManagedTLS:       true,
 
 		Keys: []string{
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName,
@@ -41,6 +42,8 @@ func Descriptor() engine.Descriptor {
 		ParameterWarnings: serverconf.ParameterWarnings,
 
 		Installed:         findInstalled,
+		SizeFor:           sizeFor,
+		FixedMemory:       fixedMemory,
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
 		Layout:            unitLayout,

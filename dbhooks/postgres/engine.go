@@ -60,6 +60,8 @@ type Engine struct {
 
 	differs      locked.Value[[]string] // what would differ after a switchover
 	tendWarnings locked.Value[[]string]
+	advice       locked.Value[[]string]
+	tls          locked.Value[*model.TLSStatus]
 }
 
 // New returns the engine of the server that cfg describes.

@@ -217,8 +217,7 @@ func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a eng
 		return fmt.Errorf("the role %s exists, but has another password than the agents, or not one for SCRAM, so no "+
 			"replica could log in; put its password in database.password_file, or set that file's with \\password", a.Username)
 	}
-	const iterations = 4096
-	verifier, err := scramVerifier(a.Password, []byte(rand.Text()), iterations)
+	verifier, err := scramVerifier(a.Password, []byte(rand.Text()), scramIterations)
 	if err != nil {
 		return err
 	}
@@ -226,6 +225,9 @@ func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a eng
 		session.Literal(a.Username), session.Literal(verifier)))
 	return err
 }
+
+// scramIterations is PostgreSQL's default.
+const scramIterations = 4096
 
 var scramParameters = regexp.MustCompile(`^SCRAM-SHA-256\$(\d{1,7}):([^$]+)\$`)
 

@@ -107,7 +107,7 @@ func (e *Engine) observe(
 		e.describeServing(st, in, p, data, out)
 		e.describeLimitPause(queryCtx, c, in, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
-		out.Upkeep = e.slots.PendingTasks()
+		out.Upkeep, out.Advice, out.TLS = e.slots.PendingTasks(), e.advice.Load(), e.tls.Load()
 		if in.Replica {
 			out.Warnings = append(out.Warnings, e.backups.KeyWarnings()...)
 		}

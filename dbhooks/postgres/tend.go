@@ -25,6 +25,9 @@ type upkeep struct {
 	overrides    []string
 	counted      time.Time // when lockout was last updated
 	lockout      string    // why new clients cannot connect
+	tlsInputs    string    // for which tendTLS has last looked
+	tlsWarnings  []string
+	advisedAt    string // the start of the server for which advice was last updated
 }
 
 // ProbeDisk checks that the disks accept writes, for Status to report. The agent calls it once a
@@ -118,7 +121,13 @@ func (e *Engine) tendServer(ctx context.Context, st datadir.State, p *postmaster
 	e.tendLockout(ctx, c)
 	err = errors.Join(e.access.Tend(ctx, c, in, p), e.settings.RepeatRejectedReload(ctx, in, p),
 		e.archive.TendStatus(ctx, c, in, p.Data))
-	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in))
+	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in), e.tendTLS(ctx, c, in))
+	if in.Started != e.upkeep.advisedAt {
+		if advice, failed := adviseOnSize(ctx, c); failed == nil {
+			e.upkeep.advisedAt = in.Started
+			e.advice.Store(advice)
+		}
+	}
 	if time.Since(e.upkeep.audited) >= serverconf.RecheckInterval {
 		e.settings.StartProblem(ctx, p.Data) // Status may have had no time left for it
 		found, failed := e.findOverrides(ctx, st, c, in)

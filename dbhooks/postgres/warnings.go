@@ -95,7 +95,7 @@ func (e *Engine) warnings(c *session.Client) []string {
 // publishWarnings makes the findings of Tend visible to Status.
 func (e *Engine) publishWarnings() {
 	all := slices.Concat(e.upkeep.overrides, e.access.Warnings(), e.slots.Warnings(),
-		e.archive.Warnings(), e.repair.Warnings())
+		e.archive.Warnings(), e.repair.Warnings(), e.upkeep.tlsWarnings)
 	if e.upkeep.lockout != "" {
 		all = append(all, e.upkeep.lockout)
 	}

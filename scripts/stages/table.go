@@ -58,6 +58,8 @@ var (
 	// Each host unpacks a whole release of Debian.
 	upgradableHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=upgradable deb",
 		wrappers: []string{"lab run 3"}, memory: "3G", typicalLoad: 1}
+	trixieHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=trixie deb",
+		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 	postgresSites = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 )
@@ -245,6 +247,10 @@ var table = []stage{
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},
 	{name: "PostgreSQL from Debian 12 to 13", covers: turnCode + "[cC]ollation", suite: upgradableHosts,
 		tests: "PostgreSQLMovesToDebian13"},
+	{name: "production on Debian 12", covers: postgresCode + hostCode + "dbca|secrets", suite: postgresSites,
+		tests: "ProductionGuide", needs: "apt=haproxy"},
+	{name: "production on Debian 13", covers: postgresCode + hostCode + "dbca|secrets", suite: trixieHosts,
+		tests: "ProductionGuide", needs: "apt=haproxy"},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom"},
 	{name: "PostgreSQL backups on hosts", covers: postgresCode + backupCode, suite: postgresHosts, split: true, needs: "s3",
 		tests: "PostgreSQLBackupsOnHosts PostgreSQLBackupFaultsOnHosts PostgreSQLDisasterRecoveryOnHosts"},

@@ -53,6 +53,7 @@ var folders = []struct {
 	{"internal/host/turnlock", nil},
 	{"internal/text/spelling", nil},
 	{"internal/wait", nil},
+	{"internal/dbca", []string{"model"}},
 	{"internal/host/hostname", []string{"internal/wait"}},
 	{"internal/engines/handback", nil},
 	{"internal/rules/operation", []string{"model"}},
@@ -109,6 +110,7 @@ var folders = []struct {
 		pg + "replslot", pg + "session", pg + "wal",
 	}},
 	{pg + "serverconf", []string{
+		"internal/dbca",
 		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
 		pg + "subprocess", pg + "wal", "internal/wait", "internal/engines/handback",
@@ -166,7 +168,7 @@ var folders = []struct {
 		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
-		"dbhooks/internal/keywriter",
+		"internal/dbca", "dbhooks/internal/keywriter",
 		"model", "dbhooks", "internal/backupstore", "internal/engines/engine", "internal/engines/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "collation", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
@@ -364,7 +366,7 @@ var folders = []struct {
 		"agent/internal/members/membership", "agent/internal/status/observe", "agent/internal/members/peers", "internal/wait",
 	}},
 	{"agent/internal/notify/clusterinfo", []string{
-		"model", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engines/builtin",
+		"model", "internal/dbca", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engines/builtin",
 		"internal/wait",
 	}},
 	{"agent/internal/notify/hooknotify", []string{"model", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
@@ -374,6 +376,7 @@ var folders = []struct {
 	{"agent/internal/desired", []string{"model", "agent/config", "agent/reconcile", "agent/source"}},
 	{"agent/internal/lifecycle/shutdown", []string{"model", "agent/internal/lifecycle/liveness", "agent/internal/members/peers", "internal/wait"}},
 	{"agent/internal/members/invitation", []string{"model", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engines/builtin"}},
+	{"agent/internal/members/secrets", []string{"model", "agent/rpc", "dbhooks", "internal/dbca", "internal/wait"}},
 	{"agent/internal/dispatch", []string{"model", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/members/peers"}},
 	{"agent/internal/status/statusboard", []string{"model", "internal/wait"}},
 	{"agent/internal/status/hostprobe", []string{
@@ -390,7 +393,7 @@ var folders = []struct {
 		"agent/internal/dispatch", "agent/internal/members/dupcheck", "agent/internal/notify/endpoints", "agent/internal/fencing/guardctl",
 		"agent/internal/notify/hooknotify", "agent/internal/lifecycle/launcher", "agent/internal/fencing/leasectl", "agent/internal/lifecycle/liveness",
 		"agent/internal/members/membership", "agent/internal/status/observe", "agent/internal/members/peers", "agent/internal/members/recovery", "agent/internal/fencing/resume",
-		"agent/internal/members/invitation", "agent/internal/status/hostprobe",
+		"agent/internal/members/invitation", "agent/internal/members/secrets", "agent/internal/status/hostprobe",
 		"agent/internal/lifecycle/shutdown", "agent/internal/status/statusboard", "agent/internal/desired/trust", "internal/wait", "systemd",
 		"agent/internal/backups/heartbeat", "internal/engines/nativebackup", "upgrade/install",
 		"internal/text/redact",
@@ -439,6 +442,7 @@ var folders = []struct {
 		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
 		"model", "upgrade",
 	}},
+	{cmd + "support/clients", []string{"model"}},
 	{cmd + "support/turn", []string{"agent/installer", "agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
 	{cmd + "support/view", []string{
 		"agent/rpc", "agent/source", cmd + "cli", "internal/fleet", "internal/text/redact",
@@ -447,6 +451,7 @@ var folders = []struct {
 	{cmd + "support/when", nil},
 	{cmd + "commands/changes", []string{
 		"agent", "agent/config", "agent/installer", "agent/plan", "agent/rpc", "agent/setup", "agent/source", "agent/state",
+		cmd + "support/clients", "internal/engines/database", "dbhooks",
 		cmd + "support/turn", "internal/host/turnlock", "systemd", "upgrade/install",
 		"agent/text", "apiserver", cmd + "cli", cmd + "support/edit", cmd + "support/host",
 		cmd + "support/preview", cmd + "support/quickstart", cmd + "support/release", cmd + "support/switchover",
@@ -454,7 +459,7 @@ var folders = []struct {
 		"internal/wait", "model",
 	}},
 	{cmd + "commands/monitoring", []string{
-		"agent/rpc", cmd + "cli", cmd + "support/bundle", cmd + "support/review", cmd + "support/view",
+		"agent/rpc", cmd + "support/clients", cmd + "cli", cmd + "support/bundle", cmd + "support/review", cmd + "support/view",
 		"internal/fleet", "internal/text/render", "model",
 	}},
 	{cmd + "commands/operations", []string{

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"unicode"
 
+	"ferryman/agent/config"
 	"ferryman/agent/text"
 	"ferryman/model"
 )
@@ -34,6 +35,14 @@ func readPassword(path string) (string, error) {
 			"without control characters", model.ErrInvalid, path, maxPassword)
 	}
 	return password, nil
+}
+
+// Password returns the password with which the agent logs in to db.
+func Password(db config.Database) (string, error) {
+	if db.PasswordFile == "" {
+		return "", fmt.Errorf("%w: database.password_file is not set", model.ErrRefused)
+	}
+	return readPassword(db.PasswordFile)
 }
 
 // passwordReader returns a dbhooks.Config.ReadPassword that rereads path. On an error it also

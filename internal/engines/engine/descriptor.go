@@ -46,6 +46,8 @@ type Descriptor struct {
 	BackupRole string
 	// StandbyCluster is set if the engine can follow a dbhooks.StandbySource.
 	StandbyCluster bool
+	// ManagedTLS is set if the engine uses dbhooks.ClusterInfo.TLS.
+	ManagedTLS bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 
@@ -76,6 +78,11 @@ type Descriptor struct {
 	// Installed finds the services that the host's packages provide. root is the host's root
 	// directory, or "" for this host.
 	Installed func(root string) []Installation
+	// SizeFor returns the parameters for a new cluster whose hosts each give the database this much
+	// memory and disk space.
+	SizeFor func(memory, disk model.Bytes, nodes int) map[string]string
+	// FixedMemory returns how much memory a server with these parameters allocates, or 0.
+	FixedMemory func(parameters map[string]string) model.Bytes
 
 	// SignalMainProcess is set if only the main process may receive the stop signal, and SIGHUP
 	// reloads its configuration.

@@ -28,6 +28,19 @@ func Memory() (total, available uint64) {
 	return *info.MemTotalBytes, *info.MemAvailableBytes
 }
 
+// MemoryLimit returns the host's memory or, if that is lower, the limit of the container that
+// serves as the host. It returns 0 if both are unknown.
+func MemoryLimit() uint64 {
+	total, _ := Memory()
+	for _, path := range []string{"/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"} {
+		raw, _ := os.ReadFile(path) // a host has at most one of them
+		if limit, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64); err == nil {
+			total = min(total, limit)
+		}
+	}
+	return total
+}
+
 // SharedMemoryUsers returns the number of attachments to a System V shared memory segment,
 // including those of hidden processes. It returns 0 if the segment does not exist.
 func SharedMemoryUsers(key int32, id uint64) (int, error) {

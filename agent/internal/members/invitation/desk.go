@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
 	"ferryman/internal/engines/builtin"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -109,6 +110,9 @@ func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 			}
 		}
 	}
+	if fixed := builtin.Get(out.Engine).FixedMemory; fixed != nil && s.Accepted != nil {
+		out.Memory, out.FixedMemory = model.Bytes(proc.MemoryLimit()), fixed(s.Accepted.Document.Database.Parameters)
+	}
 	out.Full = s.Accepted != nil && nodes >= s.Accepted.Document.Nodes
 	return out
 }
@@ -138,7 +142,7 @@ func (d *Desk) readSecrets(s model.State, tiers []string) (out *rpc.Secrets, err
 	}
 	slices.Sort(sets)
 	for _, set := range slices.Compact(sets) {
-		for _, name := range []string{dbhooks.EncryptionKeyFile, dbhooks.AccessKeyIDFile, dbhooks.SecretKeyFile, dbhooks.CAFile} {
+		for _, name := range dbhooks.SecretFiles() {
 			content, err := os.ReadFile(filepath.Join(d.Config.Backups.SecretsDir, set, name))
 			if err == nil {
 				out.Backups = append(out.Backups, rpc.BackupSecret{Set: set, Name: name, Content: content})

@@ -16,6 +16,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
+	"ferryman/internal/dbca"
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -92,10 +93,11 @@ func (p *Publisher) Publish(ctx context.Context) {
 			info.SecondBackups = new(dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir))
 		}
 		info.Standby = standbySource(s, p.SecretsDir)
+		info.TLS = managedTLS(s, p.Self)
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
-			info.Topology, info.ID = previous.Topology, previous.ID
+			info.Topology, info.ID, info.TLS = previous.Topology, previous.ID, previous.TLS
 			info.Backups, info.SecondBackups, info.Standby = previous.Backups, previous.SecondBackups, previous.Standby
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
@@ -192,4 +194,18 @@ func standbySource(s model.State, secretsDir string) *dbhooks.StandbySource {
 		source.Repository = &repository
 	}
 	return source
+}
+
+// managedTLS returns nil unless the cluster has a usable database CA.
+func managedTLS(s model.State, self model.NodeID) *dbhooks.ManagedTLS {
+	ca, policy := s.DatabaseCA, s.TLSPolicy()
+	if ca == nil || ca.Current == "" || !policy.Managed || slices.ContainsFunc(ca.Trusted(), func(certificate string) bool {
+		_, err := dbca.Authority(certificate).Parse()
+		return err != nil
+	}) {
+		return nil
+	}
+	// Clients reach a local load balancer or pool by the loopback address.
+	names := append([]string{s.Members[self].Name, "localhost", "127.0.0.1", "::1"}, policy.Names...)
+	return &dbhooks.ManagedTLS{Signer: ca.Current, Trusted: ca.Trusted(), Names: names, Verifiable: ca.Verifiable()}
 }

@@ -229,6 +229,7 @@ func checkSupported(tx *txn.Tx, d model.Document) error {
 			d.Backups != nil && builtin.Resolve(d.Database.Engine).BackupsNeedProof, model.FormatProofs},
 		{"backups.expireUnproven", d.Backups != nil && d.Backups.ExpireUnproven, model.FormatProofs},
 		{"hosts", !reflect.ValueOf(d.Hosts).IsZero(), model.FormatHosts},
+		{"database.tls", !reflect.ValueOf(d.Database.TLS).IsZero(), model.FormatDatabaseCA},
 		{"stopped", d.Stopped, model.FormatHosts},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
 		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},

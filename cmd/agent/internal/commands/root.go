@@ -73,6 +73,9 @@ func NewRoot(version string) *cobra.Command {
 	add("operations", "Operations:", operations.Commands())
 	add("changes", "Changes and upgrades:", changes.Commands())
 	add("recovery", "Recovery and backups:", recovery.Commands())
+	if backups, _, err := root.Find([]string{"backups"}); err == nil {
+		backups.AddCommand(changes.BackupsEnableCommand())
+	}
 	add("setup", "Setup:", setup.Commands())
 	add("servers", "Servers and demo:", servers.Commands(version))
 	root.AddCommand(append(patronictlCommands(), manCommand(), versionCommand(version), exitCodesTopic())...)

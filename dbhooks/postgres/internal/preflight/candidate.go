@@ -77,7 +77,7 @@ func (k *Checker) switchoverBlockers(
 	}
 	primary := k.primaryCapacity(ctx, st.From)
 	standbys := k.futureStandbys(st, primary)
-	blockers := slices.Concat(own.connectionBlockers(standbys), k.networkBlockers(own),
+	blockers := slices.Concat(own.connectionBlockers(standbys), k.networkBlockers(own), k.certificateBlockers(st.From),
 		k.hbaBlockers(ctx, own.rules, own.TLS, standbys, primary))
 	if primary != nil {
 		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.Managed, standbys)...)
@@ -188,6 +188,16 @@ func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []
 			c.SyncNames))
 	}
 	return blockers
+}
+
+// certificateBlockers returns a problem if clients can verify the primary, but not this server.
+func (k *Checker) certificateBlockers(primary string) []string {
+	if managed := k.dialer.ManagedTLS(); managed != nil && slices.Contains(managed.Verifiable, primary) &&
+		!slices.Contains(managed.Verifiable, k.cfg.Address) {
+		return []string{"the server does not present Ferryman's certificate, so clients that verify the " +
+			"primary's would be refused; see `ferryman status`"}
+	}
+	return nil
 }
 
 // networkBlockers returns the problems that other members would have connecting, which the agent

@@ -78,7 +78,7 @@ func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.
 		}
 	}
 	return explainUnreadable(subprocess.RunLong(ctx, &subprocess.Transcript{}, program,
-		m.dialer.LoginEnvironment(), args...), from)
+		m.dialer.EnvironmentFor(from), args...), from)
 }
 
 // explainUnreadable adds advice to err if the source cannot read one of its own files.

@@ -229,7 +229,7 @@ func (m *Manager) pgRewind(
 		return max(fsutil.SizeOf(walDir), before) - before, 0 // WAL fetched from the archive so far
 	})()
 	err = subprocess.RunLong(ctx, &output, program,
-		m.programs.ToolEnvironment(append(m.dialer.LoginEnvironment(), env...)...), args...)
+		m.programs.ToolEnvironment(append(m.dialer.EnvironmentFor(from.Addr), env...)...), args...)
 	// pg_rewind prints how much it needs to copy before it changes anything.
 	touched := output.HasProgress || strings.Contains(output.String(), "need to copy") ||
 		len(output.String()) == subprocess.TranscriptLength

@@ -20,6 +20,7 @@ type Manager struct {
 	configCheck  configCheck
 	brokenConfig bool // the configuration was invalid in Tend's last round
 
+	renewal           locked.Value[renewalFailure]
 	listens           locked.Value[listenCache]
 	archivedTimelines locked.Value[ArchivedTimelines]
 	archiveFilesErr   locked.Value[error] // why pgBackRest's files are out of date

@@ -23,6 +23,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/dbca"
 	"ferryman/internal/engines/handback"
 	"ferryman/internal/wait"
 )
@@ -75,6 +76,7 @@ func (m *Manager) PlanStandalone(
 	}
 	s.running, err = c.Settings(ctx, slices.Concat(conf.RecoveryTargets, []string{
 		"primary_conninfo", "primary_slot_name", conf.StandbyNames, "archive_command", "hba_file", "ident_file",
+		"ssl_cert_file",
 	}))
 	if err != nil {
 		return err
@@ -88,6 +90,13 @@ func (m *Manager) PlanStandalone(
 		return err
 	}
 	fixed = slices.DeleteFunc(fixed, func(f conf.Setting) bool { return f.Name == conf.RestoreSetting })
+	if tls, _ := m.certificateSettings(); tls != nil && s.running["ssl_cert_file"] == dbca.ServerFile(m.cfg.Dir) {
+		fixed = append(fixed, tls...)
+		p.Do("renew the server's certificate until its CA expires", func(ctx context.Context) error {
+			m.renewCertificate(ctx, dbca.LongestLife)
+			return m.RenewalError()
+		})
+	}
 	if s.archive, err = m.planStandaloneArchive(p, s.pgdata, s.parameters); err != nil {
 		return err
 	}

@@ -78,6 +78,9 @@ func (d *Dialer) tlsConfig(host string) (*tls.Config, error) {
 		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
 			return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[option.TLSCA])
 		}
+		if managed := d.clusterTLS(); managed != nil { // the hosts give up tls_ca_file one at a time
+			cfg.RootCAs.AppendCertsFromPEM([]byte(strings.Join(managed.Trusted, "")))
+		}
 	}
 	if extra[option.TLSCert] != "" {
 		own, err := tls.LoadX509KeyPair(extra[option.TLSCert], extra[option.TLSKey])

@@ -3,8 +3,10 @@ package session
 import (
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
@@ -12,11 +14,14 @@ import (
 
 // LoginEnvironment returns the environment variables with which PostgreSQL's tools log in. A
 // process's environment is readable only by its own user.
-func (d *Dialer) LoginEnvironment() []string {
+func (d *Dialer) LoginEnvironment() []string { return d.EnvironmentFor("") }
+
+// EnvironmentFor is LoginEnvironment for a tool that connects to another member.
+func (d *Dialer) EnvironmentFor(address string) []string {
 	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT",
 		"sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
 	env := []string{"PGPASSWORD=" + d.password()}
-	for _, s := range d.tlsOptions() {
+	for _, s := range d.tlsOptions(address) {
 		env = append(env, names[s.Name]+"="+s.Value)
 	}
 	return env
@@ -39,14 +44,16 @@ func (d *Dialer) Conninfo(from string) string {
 	if d.cfg.Password != "" {
 		all = append(all, conf.Set("passfile", filepath.Join(d.cfg.Dir, conf.PassfileName)))
 	}
-	return conf.ConnString(append(all, d.tlsOptions()...)...)
+	return conf.ConnString(append(all, d.tlsOptions(from)...)...)
 }
 
 // tlsOptions returns the libpq TLS settings for PostgreSQL's own programs.
-func (d *Dialer) tlsOptions() []conf.Setting {
+func (d *Dialer) tlsOptions(address string) []conf.Setting {
 	extra := d.cfg.Extra
 	all := []conf.Setting{conf.Set("sslmode", "prefer")}
-	switch {
+	switch path := d.authoritiesOf(address); {
+	case path != "": // despite tls_ca_file, which the hosts give up one at a time
+		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", path)}
 	case extra[option.TLSCA] == "":
 	case extra[option.TLSServerName] != "": // libpq can verify only the host's own name
 		all = []conf.Setting{conf.Set("sslmode", "verify-ca"), conf.Set("sslrootcert", extra[option.TLSCA])}
@@ -57,6 +64,34 @@ func (d *Dialer) tlsOptions() []conf.Setting {
 		all = append(all, conf.Set("sslcert", extra[option.TLSCert]), conf.Set("sslkey", extra[option.TLSKey]))
 	}
 	return all
+}
+
+// ManagedTLS returns nil unless Ferryman issues this server's certificate.
+func (d *Dialer) ManagedTLS() *dbhooks.ManagedTLS {
+	if d.cfg.Extra[option.TLSCA] != "" {
+		return nil
+	}
+	return d.clusterTLS()
+}
+
+// clusterTLS returns nil unless Ferryman issues the certificates of the cluster.
+func (d *Dialer) clusterTLS() *dbhooks.ManagedTLS {
+	if d.cfg.Dir == "" {
+		return nil
+	}
+	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // writing the configuration reports the error
+	return cluster.TLS
+}
+
+// authoritiesOf returns a file with the CAs by which the member at address passes verification. It
+// returns "" if the member is not known to pass, because replication matters more.
+func (d *Dialer) authoritiesOf(address string) string {
+	managed, path := d.clusterTLS(), filepath.Join(d.cfg.Dir, "ferryman-ca.pem")
+	if managed == nil || !slices.Contains(managed.Verifiable, address) ||
+		fsutil.EnsureFile(path, []byte(strings.Join(managed.Trusted, ""))) != nil {
+		return ""
+	}
+	return path
 }
 
 // SavePassword writes the WAL receiver's passfile. PostgreSQL would log a password that is in

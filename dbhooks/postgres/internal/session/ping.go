@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net"
@@ -63,7 +64,13 @@ func awaitClose(conn net.Conn) error {
 
 // OffersTLS reports whether the server completes a TLS handshake. The ssl setting is unreliable: it
 // is also on after a reload that could not load the certificate.
-func (d *Dialer) OffersTLS(ctx context.Context) (offered bool, err error) {
+func (d *Dialer) OffersTLS(ctx context.Context) (bool, error) {
+	certificate, err := d.ServerCertificate(ctx)
+	return certificate != nil, err
+}
+
+// ServerCertificate returns the certificate that the server presents, or nil if it offers no TLS.
+func (d *Dialer) ServerCertificate(ctx context.Context) (certificate *x509.Certificate, err error) {
 	err = d.withSocket(ctx, d.cfg.Address, func(conn net.Conn) error {
 		request, _ := new(pgproto3.SSLRequest).Encode(nil)
 		if _, err := conn.Write(request); err != nil {
@@ -75,8 +82,10 @@ func (d *Dialer) OffersTLS(ctx context.Context) (offered bool, err error) {
 		}
 		secured := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // carries no data
 		defer secured.Close()
-		offered = secured.Handshake() == nil
+		if secured.Handshake() == nil {
+			certificate = secured.ConnectionState().PeerCertificates[0]
+		}
 		return ctx.Err()
 	})
-	return offered, err
+	return certificate, err
 }

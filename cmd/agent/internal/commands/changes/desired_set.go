@@ -100,6 +100,18 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	return e.publish(edited, doc)
 }
 
+// assignAndFollow publishes the changes and follows their rollout. It prints only messages, because
+// its callers have results of their own.
+func (e *desiredEditor) assignAndFollow(changes ...edit.Assignment) error {
+	out := e.cmd.OutOrStdout()
+	e.cmd.SetOut(e.cmd.ErrOrStderr())
+	defer e.cmd.SetOut(out)
+	if err := e.assign(changes); err != nil || e.out != "" {
+		return err
+	}
+	return e.followRollout()
+}
+
 // followShutdown follows the stop or the start of the cluster, if the published desired state
 // causes one, and reports whether the cluster is meant to be stopped.
 func (e *desiredEditor) followShutdown() (stopped bool, err error) {

@@ -18,8 +18,8 @@ func reviewCommand() *cobra.Command {
 	var k cli.Console
 	var o cli.Output
 	c := &cobra.Command{Use: "review", Short: "Check whether the cluster is ready for production", Args: cobra.NoArgs,
-		Long: `Check the cluster's health, failover mode, durability, votes, zones and backups, and name a
-remedy for each risk. Host names are resolved on this host only, so run the command on each.
+		Long: `Check the cluster's health, failover mode, durability, votes, zones, backups and TLS, and name
+a remedy for each risk. Host names are resolved on this host only, so run the command on each.
 
 The command changes nothing, and exits with 1 if it finds a risk.`,
 		RunE: func(c *cobra.Command, _ []string) error {

@@ -15,7 +15,7 @@ import (
 )
 
 // errNoBackups is the result of a backup command in a cluster without a backups block.
-var errNoBackups = fmt.Errorf("%w: backups are not configured; add a backups block to the desired state",
+var errNoBackups = fmt.Errorf("%w: backups are not configured; run `ferryman backups enable`, or add a backups block to the desired state",
 	model.ErrRefused)
 
 func backupsCommand() *cobra.Command {

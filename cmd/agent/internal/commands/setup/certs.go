@@ -24,7 +24,7 @@ import (
 
 func certsCommand() *cobra.Command {
 	return cli.Parent("certs", "Manage certificates and join tokens", certsIssueCommand(),
-		certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
+		certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand(), certsDatabaseCACommand())
 }
 
 func certsIssueCommand() *cobra.Command {

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"ferryman/agent/config"
@@ -81,6 +82,9 @@ sudo ferryman quickstart cache --instance cache --port 7441 --unit redis-server`
 	f.Uint16Var(&q.Port, "port", 0, "port on which the agents reach this one; each instance needs its own (default: 7440)")
 	f.StringVar(&q.Zone, "zone", "", "failure zone of this host, such as a rack or region")
 	f.StringSliceVar(&q.Networks, "network", nil, "PostgreSQL: `subnets` of the other hosts, if they are not this host's")
+	f.StringVar(&q.HealthListen, "health-listen", "", "`address` for the health checks of load balancers, such as :8008")
+	f.StringVar(&q.TelemetryListen, "telemetry-listen", "", "`address` for metrics, such as :7442")
+	f.StringSliceVar(&q.BackupDirs, "backup-directory", nil, "shared `directory` to which backups may be written")
 	f.StringVar(&q.choice.Engine, "engine", "", "database engine (default: detected)")
 	f.StringVar(&q.choice.Unit, "unit", "", "the database's systemd unit, if the host has several")
 	f.StringSliceVar(&q.choice.Roles, "roles", nil, "NDB Cluster: the `roles` of this host, such as management,sql")
@@ -108,7 +112,8 @@ func (q *quickStart) checkUsage() error {
 		return cli.Usage("--witness and --token-file need --join")
 	case changed("nodes") && changed("desired"):
 		return cli.Usage("--nodes cannot be combined with --desired, which has the number of nodes")
-	case q.witness && (q.choice.Engine != "" || q.choice.Unit != "" || q.choice.Roles != nil || q.Networks != nil || q.ReplaceData):
+	case q.witness && (q.choice.Engine != "" || q.choice.Unit != "" || q.choice.Roles != nil || q.Networks != nil || q.ReplaceData ||
+		q.HealthListen != "" || q.BackupDirs != nil):
 		return cli.Usage("a witness runs no database, so the flags that describe one do not apply")
 	case q.choice.Roles != nil && (q.choice.Unit != "" || q.ReplaceData):
 		return cli.Usage("--unit and --replace-data cannot be combined with --roles")
@@ -194,7 +199,8 @@ func (q *quickStart) isEnrolled() (bool, error) {
 		return false, fmt.Errorf("%w: this host belongs to cluster %s", model.ErrConflict, cert.Cluster)
 	}
 	cli.Say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
-	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness", "replace-data"} {
+	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness",
+		"replace-data", "health-listen", "telemetry-listen", "backup-directory"} {
 		if q.cmd.Flags().Changed(flag) {
 			cli.Say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
 		}
@@ -234,6 +240,7 @@ func (q *quickStart) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	q.Running = q.isActive(q.Services[0].Unit)
+	q.Measure(ctx)
 	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()
 	q.Content, err = q.Services[0].Examine(ctx, func(_ context.Context, stdin string, argv ...string) (string, error) {
@@ -352,6 +359,14 @@ func (q *quickStart) inviteOthers(client *rpc.ControlClient, s model.State) erro
 	}
 	if q.choice.Unit != "" {
 		command += " --unit " + q.choice.Unit
+	}
+	for _, flag := range [][2]string{{"health", q.HealthListen}, {"telemetry", q.TelemetryListen}} {
+		if strings.HasPrefix(flag[1], ":") { // any other address is this host's own
+			command += " --" + flag[0] + "-listen " + flag[1]
+		}
+	}
+	for _, dir := range q.BackupDirs {
+		command += " --backup-directory " + dir
 	}
 	if len(s.Accepted.Document.Database.Roles) > 0 {
 		command += " --roles ROLE,..."

@@ -207,6 +207,7 @@ status:
   archive: On a primary that archives its log to the backup repository, how far it has come.
   secondArchive: The same for the second repository, also on the nodes of a standby cluster.
   adoption: For a database not yet adopted, lists of problems to fix first (`wrong`) and of what adoption will change (`changes`).
+  advice: What works but does not suit production, each with a remedy after a semicolon. Only `ferryman review` shows it.
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
   cannotClone: Why a running service of an engine with roles could not be rebuilt; `reinit` is refused before it stops the service.
@@ -249,6 +250,7 @@ status:
   streaming: The replica is connected and has finished its initial synchronization.
   syncOf: Addresses of the instances that may act as synchronous replicas.
   syncReplicas: Number of replicas that must confirm a write; 0 for asynchronous replication.
+  tls: When the server's certificate expires (`ends`; absent without TLS), and whether a replica does not verify its source (`unverified`).
   unobservable: Why a live server cannot be queried. Also set `running`; the server is left running.
   unsaved: Why recently acknowledged writes might not survive a power failure.
   version: Database version.

@@ -8,10 +8,13 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/engines/engine"
+	"ferryman/internal/host/diskspace"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -97,4 +100,22 @@ func chooseAddress(name string, resolved, own []netip.Addr) (string, error) {
 			"pass the one that the other hosts can reach with --address", model.ErrInvalid, name, own)
 	}
 	return own[0].String(), nil
+}
+
+// Measure finds the share of the host for the request's first service. Each other instance gets an
+// equal share.
+func (r *Request) Measure(ctx context.Context) {
+	instances := uint64(1)
+	for _, other := range r.Neighbours {
+		instances += uint64(min(len(other.All()), 1))
+	}
+	memory := proc.MemoryLimit() / instances
+	limits, _ := r.Host.Run(ctx, "", "", "systemctl", "show", "--value", "-p", "MemoryMax,MemoryHigh", r.Services[0].Unit)
+	for text := range strings.FieldsSeq(limits) {
+		if limit, err := strconv.ParseUint(text, 10, 64); err == nil { // otherwise it is "infinity"
+			memory = min(memory, limit)
+		}
+	}
+	_, disk, _ := diskspace.Of(r.Services[0].Settings["data_dir"]) // zero keeps the default
+	r.Memory, r.Disk = model.Bytes(memory), model.Bytes(disk/instances)
 }

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -102,12 +103,21 @@ func (p *planner) nodeFile() ([]byte, error) {
 	if p.Base.Source.File == "" && p.Base.Source.URL == "" {
 		all["source"] = map[string]string{"file": p.desiredFile()}
 	}
+	if p.TelemetryListen != "" {
+		all["telemetry"] = map[string]string{"listen": p.TelemetryListen}
+	}
+	if len(p.BackupDirs) > 0 {
+		all["backups"] = map[string][]string{"directories": p.BackupDirs}
+	}
 	var services []map[string]string
 	for _, in := range p.Services {
 		s := maps.Clone(in.Settings)
 		s["engine"], s["supervisor"], s["unit"] = p.Engine.Name, config.SupervisorSystemd, in.Unit
 		if s["address"] = net.JoinHostPort(p.Address, strconv.Itoa(in.Port)); strings.Contains(p.Address, ":") {
 			delete(s, "listen") // a wildcard of IPv4
+		}
+		if p.HealthListen != "" && in.NeedsPassword { // only such a service has clients
+			s["health_listen"] = p.HealthListen
 		}
 		if in.Tier != "" {
 			s["tier"] = in.Tier
@@ -152,13 +162,24 @@ func (r Request) desiredFile() string {
 	return cmp.Or(r.Base.Source.File, filepath.Join(filepath.Dir(r.ConfigPath), "desired.yaml"))
 }
 
-// firstDesiredState returns the desired state for a new cluster. An adopted database gets manual
-// failover, because its operator has yet to choose a durability.
+// firstDesiredState returns the desired state for a new cluster. An adopted database keeps its
+// settings, and gets manual failover, because its operator has yet to choose a durability.
 func (p *planner) firstDesiredState() []byte {
 	mode := model.FailoverAutomatic
 	if p.Nodes < 3 || p.Adopt {
 		mode = model.FailoverManual
 	}
-	return fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
+	text := fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
 		p.Cluster, p.Nodes, p.Engine.Name, mode)
+	if p.Engine.ManagedTLS && !p.Adopt {
+		text = append(text, "  tls:\n    managed: true\n"...)
+	}
+	if p.Engine.SizeFor != nil && !p.Adopt && p.Memory > 0 {
+		text = fmt.Appendf(text, "  # For %s of memory and %s of disk.\n  parameters:\n", p.Memory.Human(), p.Disk.Human())
+		parameters := p.Engine.SizeFor(p.Memory, p.Disk, p.Nodes)
+		for _, name := range slices.Sorted(maps.Keys(parameters)) {
+			text = fmt.Appendf(text, "    %s: %s\n", name, parameters[name])
+		}
+	}
+	return text
 }

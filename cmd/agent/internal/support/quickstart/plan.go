@@ -34,6 +34,11 @@ type Request struct {
 	Networks            []string
 	// Port replaces the port in node.listen, unless it is zero.
 	Port uint16
+	// HealthListen, TelemetryListen and BackupDirs are optional settings of the agent.
+	HealthListen, TelemetryListen string
+	BackupDirs                    []string
+	// Memory and Disk are the database's share of the host. They are zero if they are unknown.
+	Memory, Disk model.Bytes
 	// Neighbours are the host's other instances.
 	Neighbours []config.Config
 
@@ -78,7 +83,7 @@ type planner struct {
 func Plan(r Request) ([]engine.Change, error) {
 	p := &planner{Request: r}
 	for _, step := range []func() error{
-		p.checkInvitation, p.addUser, p.addPassword, p.addBackupSecrets, p.addConfiguration, p.checkContent,
+		p.checkInvitation, p.addUser, p.addPassword, p.addBackupDirs, p.addBackupSecrets, p.addConfiguration, p.checkContent,
 		p.addDesiredState, p.allowPackage, p.prepareDatabase, p.startAgent,
 	} {
 		if err := step(); err != nil {
@@ -126,6 +131,10 @@ func (p *planner) checkInvitation() error {
 			"name a database node with --join", model.ErrRefused)
 	case in.Engine != p.Engine.Name:
 		return fmt.Errorf("%w: the cluster runs %q, not %s", model.ErrRefused, in.Engine, p.Engine.Name)
+	case p.Memory > 0 && p.Memory < in.Memory && p.Memory < 2*in.FixedMemory:
+		return fmt.Errorf("%w: this host has %s of memory for the database, and the cluster's parameters allocate %s at "+
+			"once; use a host with twice that, or lower them with `ferryman desired set`", model.ErrRefused,
+			p.Memory.Human(), in.FixedMemory.Human())
 	case !plainName.MatchString(in.Username):
 		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; copy a member's configuration, and "+
 			"run `ferryman setup` and `ferryman join`", model.ErrRefused, in.Username)
@@ -207,6 +216,16 @@ func (p *planner) addPassword() error {
 	return nil
 }
 
+// addBackupDirs prepares the host for `ferryman backups enable`. It changes no existing directory.
+func (p *planner) addBackupDirs() error {
+	const create = `for dir; do [ -e "$dir" ] || install -d -o "$0" -m 700 -- "$dir" || exit; done`
+	if len(p.Services) > 0 && len(p.Engine.Roles) == 0 {
+		p.add(p.run("", "", "sh", "-c", create, p.User(), p.Base.Backups.SecretsDir),
+			"create %s for user %s, unless it exists", p.Base.Backups.SecretsDir, p.User())
+	}
+	return nil
+}
+
 func (p *planner) addBackupSecrets() error {
 	in, dir := p.Invitation, p.Base.Backups.SecretsDir
 	backsUp := slices.ContainsFunc(p.Services, func(s engine.Installation) bool { return p.Engine.UsesRepository(s.Tier) })
@@ -215,7 +234,7 @@ func (p *planner) addBackupSecrets() error {
 	}
 	files := map[string][]byte{}
 	if in.Secrets != nil {
-		known := []string{dbhooks.EncryptionKeyFile, dbhooks.AccessKeyIDFile, dbhooks.SecretKeyFile, dbhooks.CAFile}
+		known := dbhooks.SecretFiles()
 		for _, s := range in.Secrets.Backups {
 			if !plainName.MatchString(s.Set) || !slices.Contains(known, s.Name) {
 				return fmt.Errorf("%w: the contacted member has sent a secret with the unknown name %q; upgrade "+

@@ -14,7 +14,7 @@ import (
 
 // Finding is a risk and what to do about it.
 type Finding struct {
-	// Topic is health, failover, durability, hosts, votes, zones, backups or names.
+	// Topic is health, failover, durability, hosts, votes, zones, backups, tls, settings or names.
 	Topic  string `json:"topic"`
 	Risk   string `json:"risk"`
 	Remedy string `json:"remedy"`
@@ -60,6 +60,7 @@ func Cluster(report model.Report) []Finding {
 	r.reviewHosts()
 	r.reviewVotes()
 	r.reviewBackups()
+	r.reviewTLS()
 	return r.findings
 }
 
@@ -87,6 +88,9 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 		}
 		for _, warning := range svc.Instance.Warnings {
 			add("health", "on %s: %s", warning)
+		}
+		for _, advice := range svc.Instance.Advice {
+			add("settings", "on %s: %s", advice)
 		}
 		for _, difference := range svc.Instance.Differs {
 			add("failover", "if %s's role changes: %s", difference)
@@ -189,7 +193,7 @@ func (r *reviewer) reviewVotes() {
 func (r *reviewer) reviewBackups() {
 	sets := slices.DeleteFunc(r.State.BackupSets(), func(b *model.BackupSet) bool { return !b.Writable })
 	if len(sets) == 0 && r.State.Standby == nil {
-		r.add("backups", "add a backups block, as docs/backups/schedules.md describes",
+		r.add("backups", "run `ferryman backups enable`, as docs/backups/schedules.md describes",
 			"Ferryman takes no backups, and replicas repeat every mistake")
 	}
 	for _, b := range sets {

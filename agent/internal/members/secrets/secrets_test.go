@@ -1,0 +1,180 @@
+package secrets
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman/agent/identity"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/dbhooks"
+	"ferryman/internal/dbca"
+	"ferryman/model"
+)
+
+// cluster has the database nodes n1 to n3 and the witness w, which share one real state.
+type cluster struct {
+	state     model.State
+	nodes     map[string]*Keeper
+	passwords map[string]string
+	issuers   map[string]string
+}
+
+// link is a connection on which mutual TLS has verified the caller's name.
+type link struct {
+	from string
+	to   *Keeper
+}
+
+func (l link) ExchangeSecrets(ctx context.Context, req rpc.SecretsRequest) (rpc.SecretsReply, error) {
+	return l.to.ExchangeSecrets(rpc.WithCaller(ctx, identity.Peer{Name: l.from}), req)
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{nodes: map[string]*Keeper{}, passwords: map[string]string{}, issuers: map[string]string{}, state: model.State{
+		Format: state.Format, Cluster: "orders", Members: map[model.NodeID]model.Member{},
+		Accepted: &model.Accepted{Document: model.Document{Database: model.Database{TLS: model.TLSPolicy{Managed: true}}}},
+	}}
+	for _, name := range []string{"n1", "n2", "n3", "w"} {
+		m := model.Member{ID: model.NodeID(name), Name: name, Witness: name == "w"}
+		service := model.Service{Slot: "db", Address: name + ":5432"}
+		if !m.Witness {
+			m.Services = []model.Service{service}
+		}
+		c.state.Members[m.ID], c.passwords[name] = m, "secret"
+		c.nodes[name] = &Keeper{Self: m.ID, Request: c.request, IsCurrent: func(model.State) bool { return true },
+			Service: func() model.ServiceStatus {
+				return model.ServiceStatus{Service: service, Instance: model.Instance{TLS: &model.TLSStatus{Issuer: c.issuers[name]}}}
+			},
+			Exchange: &Exchange{Name: name, DatabaseDir: t.TempDir(), BackupsDir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+				State:    func() model.State { return c.state },
+				Password: func() (string, error) { return c.passwords[name], nil },
+				Dial:     func(to, _ string) (rpc.SecretsExchanger, error) { return link{name, c.nodes[to]}, nil },
+			}}
+	}
+	return c
+}
+
+func (c *cluster) request(_ context.Context, r model.Request) error {
+	next, _, err := state.Apply(c.state, state.Command{Request: &r})
+	if err == nil {
+		c.state = next
+	}
+	return err
+}
+
+// rounds lets the nodes work, and returns the last error.
+func (c *cluster) rounds(t *testing.T, names ...string) (err error) {
+	for _, name := range slices.Repeat(names, 3) {
+		err = c.nodes[name].round(t.Context())
+	}
+	return err
+}
+
+// holders names the nodes that have the key of a CA.
+func (c *cluster) holders(certificate string) (names string) {
+	for _, name := range []string{"n1", "n2", "n3", "w"} {
+		if _, err := dbca.Authority(certificate).ReadKey(c.nodes[name].DatabaseDir); err == nil {
+			names += " " + name
+		}
+	}
+	return strings.TrimSpace(names)
+}
+
+func TestKeyGoesOnlyToDatabaseHostsWithThePassword(t *testing.T) {
+	c := newCluster(t)
+	c.passwords["n3"] = "a guess"
+	if err := c.rounds(t, "n1", "n2", "w", "n3"); err == nil || !strings.Contains(err.Error(), "different passwords") {
+		t.Errorf("got %v on n3", err)
+	}
+	current := c.state.DatabaseCA.Current
+	if err := c.nodes["w"].fetchKey(t.Context(), dbca.Authority(current)); err == nil || c.holders(current) != "n1 n2" {
+		t.Errorf("the key is on %s; the witness got %v", c.holders(current), err)
+	}
+}
+
+func TestRotation(t *testing.T) {
+	c, all := newCluster(t), []string{"n1", "n2", "n3"}
+	ask := func(kind model.RequestKind) error { return c.request(t.Context(), model.Request{Kind: kind}) }
+	present := func(certificate string, names ...string) error {
+		for _, name := range names {
+			c.issuers[name] = model.Fingerprint(certificate)
+		}
+		return c.rounds(t, all...)
+	}
+	expect := func(err error, verifiable, trusted int) {
+		t.Helper()
+		if ca := c.state.DatabaseCA; err != nil || len(ca.Verifiable()) != verifiable || len(ca.Trusted()) != trusted {
+			t.Fatalf("got %v, verifiable servers %v and %d CAs", err, ca.Verifiable(), len(ca.Trusted()))
+		}
+	}
+	expect(c.rounds(t, all...), 0, 1)
+	old := c.state.DatabaseCA.Current
+	expect(present(old, all...), 3, 1)
+	expect(errors.Join(ask(model.RequestRotateCA), c.rounds(t, "n1", "n2")), 3, 2)
+	if err := ask(model.RequestConfirmCA); err == nil || !strings.Contains(err.Error(), "n3") || c.state.DatabaseCA.Current != old {
+		t.Fatalf("got %v, although n3 does not know the new CA", err)
+	}
+	expect(errors.Join(c.rounds(t, "n3"), ask(model.RequestConfirmCA)), 3, 2)
+	expect(present(c.state.DatabaseCA.Current, "n1"), 3, 2)
+	expect(present(c.state.DatabaseCA.Current, "n2", "n3"), 3, 1)
+	if got := c.holders(old); got != "" {
+		t.Errorf("the old key is still on %s", got)
+	}
+	expect(present("an operator's own CA", "n2"), 2, 1)
+}
+
+func TestCAIsCreatedBeforeItIsUsed(t *testing.T) {
+	c := newCluster(t)
+	c.state.Accepted.Document.Database.TLS.Managed = false
+	err := errors.Join(c.request(t.Context(), model.Request{Kind: model.RequestRotateCA}), c.rounds(t, "n1", "n2", "n3"))
+	if ca := c.state.DatabaseCA; err != nil || ca.Rotating || c.holders(ca.Current) != "n1 n2 n3" {
+		t.Errorf("got %v and %+v", err, ca)
+	}
+}
+
+func TestRotationBeginsAgainIfItsKeyIsLost(t *testing.T) {
+	c := newCluster(t)
+	rotate := func() error { return c.request(t.Context(), model.Request{Kind: model.RequestRotateCA}) }
+	err := errors.Join(c.rounds(t, "n1", "n2", "n3"), rotate(), c.rounds(t, "n1"))
+	delete(c.state.Members, "n1")
+	err = errors.Join(err, rotate(), c.rounds(t, "n2", "n3"), c.request(t.Context(), model.Request{Kind: model.RequestConfirmCA}))
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestShareSecrets(t *testing.T) {
+	c := newCluster(t)
+	path := func(name string) string { return filepath.Join(c.nodes[name].BackupsDir, dbhooks.EncryptionKeyFile) }
+	share := func(name, key, wantErr, wantKeys string) {
+		t.Helper()
+		err := c.nodes["n1"].ShareSecrets(t.Context(), rpc.Secrets{Backups: []rpc.BackupSecret{{Name: name, Content: []byte(key)}}})
+		var keys string
+		for _, node := range []string{"n1", "n2", "n3", "w"} {
+			content, _ := os.ReadFile(path(node))
+			keys += string(content) + ","
+		}
+		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) || keys != wantKeys {
+			t.Errorf("got %v and keys %s; want %q and %s", err, keys, wantErr, wantKeys)
+		}
+	}
+	c.passwords["n3"] = "a guess"
+	share(dbhooks.EncryptionKeyFile, "a", "different passwords", ",,,,")
+	c.passwords["n3"] = "secret"
+	share("../agent.yaml", "a", "not a secret", ",,,,")
+	share(dbhooks.EncryptionKeyFile, "a", "", "a,a,a,,")
+	share(dbhooks.EncryptionKeyFile, "a", "", "a,a,a,,")
+	share(dbhooks.EncryptionKeyFile, "b", "", "b,b,b,,")
+	if kept, _ := filepath.Glob(path("n2") + ".before-*"); len(kept) != 1 {
+		t.Errorf("the replaced key is in %v", kept)
+	}
+	c.state.Backups, c.state.Accepted.Document.Backups = &model.BackupState{}, &model.BackupPolicy{}
+	share(dbhooks.EncryptionKeyFile, "c", "in use", "b,b,b,,")
+}

@@ -1,0 +1,49 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+
+	"ferryman/agent/config"
+	"ferryman/agent/internal/members/secrets"
+	"ferryman/agent/rpc"
+	"ferryman/internal/engines/database"
+	"ferryman/model"
+)
+
+// newSecretsKeeper returns the keeper for the node's first service. A witness's does nothing.
+func (n *node) newSecretsKeeper() *secrets.Keeper {
+	var db config.Database
+	if all := n.cfg.All(); len(all) > 0 {
+		db = all[0]
+	}
+	return &secrets.Keeper{
+		Exchange: &secrets.Exchange{
+			Name: n.cfg.Node.Name, State: n.group.State, Dial: n.dialForSecrets, Log: n.log,
+			Password:    func() (string, error) { return database.Password(db) },
+			DatabaseDir: db.DataDir, BackupsDir: n.cfg.Backups.SecretsDir,
+		},
+		Self: n.group.Self, Request: n.requestAtLeader, Changed: n.statusChanged,
+		IsCurrent: func(s model.State) bool { return n.caughtUp.Load() && n.trust.Trusts(s) },
+		Service: func() model.ServiceStatus {
+			svc, _ := model.NodeStatus{Services: n.runner.Status().Services}.Service(db.Slot)
+			return svc
+		},
+	}
+}
+
+func (n *node) dialForSecrets(name, address string) (rpc.SecretsExchanger, error) {
+	peer, err := n.group.Network.Peer(name, address)
+	if exchanger, ok := peer.(rpc.SecretsExchanger); ok || err != nil {
+		return exchanger, err
+	}
+	return nil, fmt.Errorf("exchange secrets with %s: %w", name, model.ErrUnsupported)
+}
+
+func (p peerAPI) ExchangeSecrets(ctx context.Context, req rpc.SecretsRequest) (rpc.SecretsReply, error) {
+	return p.n.secrets.ExchangeSecrets(ctx, req)
+}
+
+func (c controlAPI) ShareSecrets(ctx context.Context, all rpc.Secrets) error {
+	return c.n.secrets.ShareSecrets(ctx, all)
+}

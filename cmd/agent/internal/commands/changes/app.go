@@ -1,0 +1,183 @@
+package changes
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/clients"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/engines/engine"
+	"ferryman/model"
+)
+
+func appCommand() *cobra.Command {
+	return cli.Parent("app", "Prepare the database for an application", appCreateCommand())
+}
+
+// applicationName needs no quoting in SQL, pg_hba.conf or a URL.
+var applicationName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
+
+// appCreator is one run of `ferryman app create`.
+type appCreator struct {
+	desiredEditor
+	name     string
+	networks []string
+	reset    bool
+	db       engine.Applications
+}
+
+func appCreateCommand() *cobra.Command {
+	var a appCreator
+	c := &cobra.Command{Use: "create NAME", Short: "Create a PostgreSQL database, its owner and its access rule", Args: cobra.ExactArgs(1),
+		Long: `Create a role and a database with this name, admit the role to that database, and print a
+connection string that follows the primary. Run it as root on any database host.
+
+The rule goes first in database.access, or last if the role exists. If the desired state has no
+rules yet, those of the hosts' own pg_hba.conf are copied there, so that none is lost.
+
+It is safe to repeat, for example with another --network. The password is printed only once.`,
+		Example: `ferryman app create shop --network 10.1.0.0/16`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if a.name = args[0]; !applicationName.MatchString(a.name) {
+				return cli.Usage("%q: a name has up to 63 lower-case letters, digits and underscores, and begins with no digit", a.name)
+			}
+			for _, network := range a.networks {
+				if _, err := netip.ParsePrefix(network); err != nil && network != "samenet" {
+					return cli.Usage("--network %q: expected a subnet such as 10.1.0.0/16", network)
+				}
+			}
+			return a.open(c, a.create)
+		}}
+	a.addFlags(c)
+	c.Flags().StringSliceVar(&a.networks, "network", []string{"samenet"}, "`subnets` from which the application connects")
+	c.Flags().BoolVar(&a.reset, "new-password", false, "replace the password of an existing role")
+	return c
+}
+
+func (a *appCreator) create() error {
+	if err := a.openEngine(); err != nil {
+		return err
+	}
+	primary, err := clients.Primary(a.before)
+	if err != nil {
+		return err
+	}
+	if s := a.before.State; s.TLSPolicy().Managed && !slices.Contains(s.DatabaseCA.Verifiable(), primary) {
+		return fmt.Errorf("%w: the primary does not present Ferryman's certificate yet, so the application could not "+
+			"verify it; wait a few seconds, or see `ferryman status`", model.ErrRefused)
+	}
+	var exists bool
+	if err := a.Within(a.cmd, func(ctx context.Context) (err error) {
+		exists, err = a.db.CheckApplication(ctx, primary, a.name)
+		return err
+	}); err != nil {
+		return err
+	}
+	if admitted, err := a.admit(exists); err != nil || !admitted {
+		return err
+	}
+	r, err := a.Report(a.cmd, a.client) // the rollout may have taken a while
+	if err != nil {
+		return err
+	}
+	password, isSet := rand.Text(), false
+	if primary, err = clients.Primary(r); err != nil {
+		return err
+	}
+	// CREATE DATABASE can take long, and is not worth interrupting.
+	if isSet, err = a.db.CreateApplication(a.cmd.Context(), primary, a.name, password, a.reset); err != nil {
+		return fmt.Errorf("%w; fix that, and repeat the command with --new-password", err)
+	} else if !isSet {
+		password = ""
+		cli.Say(a.cmd, "the role exists, and keeps its password; --new-password replaces it")
+	}
+	if r.State.TLSPolicy().Managed {
+		cli.Say(a.cmd, "the application also needs the file that sslrootcert names; `ferryman certs database-ca` prints it")
+	}
+	_, err = fmt.Fprintln(a.cmd.OutOrStdout(), clients.ConnectionString(r, a.name, password))
+	return err
+}
+
+func (a *appCreator) openEngine() error {
+	cfg, err := cli.LoadConfig(a.ConfigFile)
+	if err != nil {
+		return err
+	}
+	for _, db := range cfg.All() {
+		e, err := database.OpenEngine(a.cmd.Context(), db)
+		if a.db, _ = e.(engine.Applications); a.db != nil || err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: this node runs no PostgreSQL; run the command on one that does", model.ErrRefused)
+}
+
+// admit publishes the application's rules. It returns false if the operator has yet to do that.
+func (a *appCreator) admit(exists bool) (admitted bool, err error) {
+	if a.before.State.Accepted == nil {
+		return false, fmt.Errorf("%w: the cluster has no desired state", model.ErrRefused)
+	}
+	rules, kind := a.before.State.Accepted.Document.Database.Access, "host"
+	if clients.OffersTLS(a.before) {
+		kind = "hostssl"
+	}
+	var added []string
+	for _, network := range a.networks {
+		rule := fmt.Sprintf(" %s %[1]s %s scram-sha-256", a.name, network)
+		if !slices.Contains(rules, "host"+rule) && !slices.Contains(rules, "hostssl"+rule) {
+			added = append(added, kind+rule)
+		}
+	}
+	if len(added) == 0 && a.out != "" {
+		return true, nil
+	}
+	if len(rules) == 0 {
+		if rules, err = a.rulesOfHosts(); err != nil {
+			return false, err
+		}
+	}
+	// No rule should hide those of a new role, and they must not hide those of an existing one.
+	all := slices.Concat(added, rules)
+	if exists {
+		all = slices.Concat(rules, added)
+	}
+	list, err := json.Marshal(all)
+	if err == nil {
+		err = a.assignAndFollow(edit.Assignment{Key: "database.access", Value: string(list)})
+	}
+	if err == nil && a.out != "" {
+		cli.Say(a.cmd, "then repeat this command to create the role and the database")
+	}
+	return a.out == "", err
+}
+
+// rulesOfHosts returns the rules of the hosts' own files, which must agree.
+func (a *appCreator) rulesOfHosts() (common []string, err error) {
+	addresses := clients.Addresses(a.before.State)
+	for i, address := range addresses {
+		var rules []string
+		if err := a.Within(a.cmd, func(ctx context.Context) (err error) {
+			rules, err = a.db.AccessRules(ctx, address)
+			return err
+		}); err != nil {
+			return nil, fmt.Errorf("the hosts' own access rules must be kept, but cannot be read: %w", err)
+		}
+		if i > 0 && !slices.Equal(rules, common) {
+			return nil, fmt.Errorf("%w: pg_hba.conf differs between %s and %s, and one list would replace both; make them "+
+				"the same, or set database.access first\n%[2]s:\n  %[4]s\n%[3]s:\n  %[5]s", model.ErrRefused,
+				addresses[0], address, strings.Join(common, "\n  "), strings.Join(rules, "\n  "))
+		}
+		common = rules
+	}
+	return common, nil
+}

@@ -1,0 +1,187 @@
+package changes
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/dbhooks"
+	"ferryman/model"
+)
+
+// backupsEnabler is one run of `ferryman backups enable`.
+type backupsEnabler struct {
+	desiredEditor
+	s3              model.S3Repository
+	keyFile, caFile string
+	repository      model.Repository
+}
+
+// BackupsEnableCommand returns the one command under `backups` that changes the desired state.
+func BackupsEnableCommand() *cobra.Command {
+	var b backupsEnabler
+	c := &cobra.Command{Use: "enable {DIRECTORY | s3://BUCKET[/PREFIX]}", Short: "Turn backups on, and take and verify the first",
+		Args: cobra.ExactArgs(1),
+		Long: `Create an encryption key, give it to all database hosts, test the repository from each, and add
+it to the desired state. Then wait until the first backup has passed a test restore. Run it as
+root on any database host. It is safe to repeat.
+
+For S3, the access key is read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A directory must
+be shared by all database hosts, and be listed in backups.directories on each.
+
+PostgreSQL is restarted once, one node at a time, to turn WAL archiving on.`,
+		Example: `ferryman backups enable /mnt/backups
+ferryman backups enable s3://example-backups --endpoint https://s3.eu-west-1.amazonaws.com --region eu-west-1`,
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			if b.repository, err = parseRepository(args[0], b.s3); err != nil {
+				return err
+			}
+			return b.open(c, b.enable)
+		}}
+	b.addFlags(c)
+	f := c.Flags()
+	f.StringVar(&b.s3.Endpoint, "endpoint", "", "`URL` of the S3 service")
+	f.StringVar(&b.s3.Region, "region", "", "region of the S3 bucket")
+	f.BoolVar(&b.s3.PathStyle, "path-style", false, "put the bucket in the URL's path instead of its host name")
+	f.BoolVar(&b.s3.InstanceRole, "instance-role", false, "use each host's EC2 instance profile instead of an access key")
+	f.StringVar(&b.caFile, "ca-file", "", "`file` with the CA certificates of the S3 service")
+	f.StringVar(&b.keyFile, "key-file", "", "`file` with the encryption key, if the repository has one already")
+	return c
+}
+
+func parseRepository(location string, s3 model.S3Repository) (model.Repository, error) {
+	u, err := url.Parse(location)
+	switch {
+	case filepath.IsAbs(location) && s3 == model.S3Repository{}:
+		return model.Repository{Path: filepath.Clean(location)}, nil
+	case filepath.IsAbs(location):
+		return model.Repository{}, cli.Usage("the flags for S3 do not apply to a directory")
+	case err != nil || u.Scheme != "s3" || u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "":
+		return model.Repository{}, cli.Usage("the repository must be an absolute path, or s3://BUCKET with an optional prefix")
+	case s3.Endpoint == "" || s3.Region == "":
+		return model.Repository{}, cli.Usage("S3 needs --endpoint and --region")
+	}
+	s3.Bucket, s3.Prefix = u.Host, strings.Trim(u.Path, "/")
+	return model.Repository{S3: &s3}, nil
+}
+
+func (b *backupsEnabler) enable() error {
+	accepted := b.before.State.Accepted
+	if accepted == nil || b.before.State.Topology != nil || b.before.State.Standby != nil {
+		return fmt.Errorf("%w: this command needs a cluster with a desired state and its own primary; follow "+
+			"docs/backups/schedules.md instead", model.ErrRefused)
+	}
+	old := accepted.Document.Backups
+	if old != nil && (old.Repository.String() != b.repository.String() || old.Repository.Secrets != "" || old.Repository.Unencrypted) {
+		return fmt.Errorf("%w: the cluster already has backups, in %s; change them with `ferryman desired edit`",
+			model.ErrConflict, old.Repository)
+	}
+	cfg, err := cli.LoadConfig(b.ConfigFile)
+	if err != nil {
+		return err
+	}
+	keyPath := filepath.Join(cfg.Backups.SecretsDir, dbhooks.EncryptionKeyFile)
+	if old == nil { // otherwise the secrets are in use, and untested ones must not replace them
+		secrets, err := b.collectSecrets(keyPath)
+		if err == nil {
+			err = b.Within(b.cmd, func(ctx context.Context) error { return b.client.ShareSecrets(ctx, secrets) })
+		}
+		if err != nil {
+			return err
+		}
+	} else {
+		cli.Say(b.cmd, "backups are configured already, so the hosts keep their secrets")
+	}
+	repository, err := json.Marshal(b.repository)
+	if err == nil {
+		err = b.assignAndFollow(edit.Assignment{Key: "backups.repository", Value: string(repository)})
+	}
+	cli.Say(b.cmd, "KEEP A COPY of %s away from the cluster: without it, no backup can be read", keyPath)
+	if err != nil || b.out != "" {
+		return err
+	}
+	return b.awaitFirstBackup()
+}
+
+// collectSecrets returns what the hosts need. A key that this host has is kept.
+func (b *backupsEnabler) collectSecrets(keyPath string) (all rpc.Secrets, err error) {
+	add := func(name string, content []byte) {
+		all.Backups = append(all.Backups, rpc.BackupSecret{Name: name, Content: content})
+	}
+	var key []byte
+	if b.keyFile != "" {
+		key, err = os.ReadFile(b.keyFile)
+	} else if key, err = readOwnFile(keyPath); errors.Is(err, fs.ErrNotExist) {
+		key, err = []byte(rand.Text()+rand.Text()+"\n"), nil
+	}
+	if err != nil {
+		return all, fmt.Errorf("cannot read the encryption key: %w; pass it with --key-file", err)
+	} else if line := strings.TrimSpace(string(key)); line == "" || strings.Contains(line, "\n") {
+		return all, cli.Usage("the encryption key must be one line of text")
+	}
+	add(dbhooks.EncryptionKeyFile, key)
+	if s3 := b.repository.S3; s3 != nil && !s3.InstanceRole {
+		id, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
+		if id == "" || secret == "" {
+			return all, cli.Usage("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --instance-role")
+		}
+		add(dbhooks.AccessKeyIDFile, []byte(id+"\n"))
+		add(dbhooks.SecretKeyFile, []byte(secret+"\n"))
+	}
+	if b.caFile != "" {
+		authorities, err := os.ReadFile(b.caFile)
+		if err != nil {
+			return all, cli.Usage("--ca-file: %w", err)
+		}
+		add(dbhooks.CAFile, authorities)
+	}
+	return all, nil
+}
+
+// readOwnFile reads a file without leaving its directory, whose owner could have planted a link to
+// one of root's files.
+func readOwnFile(path string) ([]byte, error) {
+	dir, err := os.OpenRoot(filepath.Dir(path))
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	return dir.ReadFile(filepath.Base(path))
+}
+
+func (b *backupsEnabler) awaitFirstBackup() error {
+	cli.Say(b.cmd, "waiting for the first backup and its test restore")
+	_, err := b.Await(b.cmd, b.client, 0, func(r model.Report) (bool, error) {
+		status := r.BackupStatusOf(false)
+		if status == nil {
+			return true, errors.New("a newer desired state has turned the backups off")
+		} else if status.Verified != nil || status.Last != nil && r.State.BackupPolicy().VerifyEvery == model.Never {
+			return true, nil
+		}
+		for _, st := range r.State.Ledger {
+			failed := !st.Open() && !st.Outcome.Done() && st.Outcome.Status != model.StatusCancelled
+			if failed && st.ID > b.before.State.LastStep && (st.Op == model.OpBackupCreate || st.Op == model.OpBackupVerify ||
+				st.Op == model.OpBackupPrepare) {
+				return true, fmt.Errorf("operation %s failed on %s: %s; the cluster keeps retrying, see `ferryman status`",
+					st.Op, r.State.NodeName(st.Node), st.Outcome.Reason)
+			}
+		}
+		return false, nil
+	})
+	if err == nil {
+		cli.Say(b.cmd, "backups are on; `ferryman backups list` shows them")
+	}
+	return err
+}

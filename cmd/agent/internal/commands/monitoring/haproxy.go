@@ -1,0 +1,59 @@
+package monitoring
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/cli"
+	"ferryman/cmd/agent/internal/support/clients"
+	"ferryman/model"
+)
+
+func haproxyCommand() *cobra.Command {
+	var k cli.Console
+	var h clients.HAProxy
+	c := &cobra.Command{Use: "haproxy", Short: "Print an HAProxy configuration for the current members", Args: cobra.NoArgs,
+		Long: `Print a configuration that sends clients to the primary on one port, and to the replicas on the
+next. Every database host needs database.health_listen, with the same port.`,
+		Example: `ferryman haproxy >haproxy.cfg`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if h.Port == 0 || h.Port == math.MaxUint16 {
+				return cli.Usage("--port %d: expected 1 to 65534", h.Port)
+			}
+			if h.CheckPort == 0 {
+				cfg, err := cli.LoadConfig(k.ConfigFile)
+				if err != nil {
+					return err
+				}
+				for _, db := range cfg.All() {
+					_, port, _ := net.SplitHostPort(db.HealthListen) // it may be empty
+					number, _ := strconv.ParseUint(port, 10, 16)
+					h.CheckPort = max(h.CheckPort, uint16(number))
+				}
+			}
+			if h.CheckPort == 0 {
+				return cli.Usage("this node has no database.health_listen; set it on every database host, or pass --check-port")
+			}
+			return k.WithReport(c, func(_ context.Context, _ *rpc.ControlClient, r model.Report) error {
+				if r.State.Topology != nil {
+					return fmt.Errorf("%w: this cluster has no single primary; its engine's guide has a configuration", model.ErrRefused)
+				}
+				text, err := h.Config(r.State)
+				if err == nil {
+					_, err = fmt.Fprint(c.OutOrStdout(), text)
+				}
+				return err
+			})
+		}}
+	k.AddFlags(c)
+	c.Flags().StringVar(&h.Bind, "bind", "127.0.0.1", "`address` on which HAProxy listens")
+	c.Flags().Uint16Var(&h.Port, "port", 5000, "port for the primary; the replicas get the next")
+	c.Flags().Uint16Var(&h.CheckPort, "check-port", 0, "port of the health checks (default: that of database.health_listen)")
+	return c
+}

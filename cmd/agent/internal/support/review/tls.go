@@ -1,0 +1,44 @@
+package review
+
+import (
+	"strings"
+	"time"
+)
+
+// certificateWarning is how long before its expiry a certificate is a risk.
+const certificateWarning = 30 * 24 * time.Hour
+
+func (r *reviewer) reviewTLS() {
+	remedy, renew := "turn on database.tls.managed, as docs/postgresql/tls.md describes", "replace it, and reload the database"
+	switch {
+	case r.State.Standby != nil:
+		remedy = "give both clusters your own certificates from one CA, as docs/postgresql/tls.md describes"
+	case r.doc.Database.TLS.Managed:
+		remedy, renew = "see `ferryman status`", "see `ferryman status`, or run `ferryman certs database-ca --rotate`"
+	}
+	var plaintext, unverified []string
+	for _, m := range r.members() {
+		for _, svc := range r.View.Nodes[m.ID].Status.Services {
+			tls := svc.Instance.TLS
+			switch {
+			case tls == nil:
+				continue
+			case tls.Ends.IsZero():
+				plaintext = append(plaintext, m.Name)
+			case tls.Ends.Sub(r.Time) < certificateWarning:
+				r.add("tls", renew, "the certificate of the database on %s is valid only until %s", m.Name, tls.Ends.Format(time.DateOnly))
+			}
+			if tls.Unverified {
+				unverified = append(unverified, m.Name)
+			}
+		}
+	}
+	if len(plaintext) > 0 {
+		r.add("tls", remedy, "the database on %s offers no TLS, so clients and replication use plaintext", strings.Join(plaintext, ", "))
+	} else if len(unverified) > 0 {
+		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
+	}
+	if ca := r.State.DatabaseCA; ca != nil && ca.Rotating && r.doc.Database.TLS.Managed {
+		r.add("tls", "give clients the new file, then run `ferryman certs database-ca --confirm`", "a rotation of the database CA is unfinished")
+	}
+}

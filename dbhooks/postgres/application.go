@@ -1,0 +1,110 @@
+package postgres
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/engines/engine"
+	"ferryman/model"
+)
+
+var _ engine.Applications = (*Engine)(nil)
+
+// withMember calls f with a session on a member. The caller may be root, so the files in the
+// database's directories are not used.
+func (e *Engine) withMember(ctx context.Context, address string, f func(*session.Client) error) error {
+	cfg := e.cfg
+	cfg.Dir = ""
+	c, err := session.NewDialer(cfg, datadir.New(cfg)).Dial(ctx, address)
+	if err != nil {
+		return fmt.Errorf("cannot log in to %s: %w", address, err)
+	}
+	defer c.Close()
+	return f(c)
+}
+
+// AccessRules implements engine.Applications.
+func (e *Engine) AccessRules(ctx context.Context, address string) ([]string, error) {
+	var text string
+	err := e.withMember(ctx, address, func(c *session.Client) error {
+		return c.Query(ctx, "select to_json(pg_read_file(current_setting('hba_file')))", &text)
+	})
+	return accessRules(text), err
+}
+
+// accessRules returns the rules of a pg_hba.conf, each on one line.
+func accessRules(text string) (rules []string) {
+	for line := range strings.Lines(strings.NewReplacer("\\\r\n", "", "\\\n", "").Replace(text)) {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		if !strings.Contains(line, `"`) { // otherwise the spaces may matter
+			line = strings.Join(strings.Fields(line), " ")
+		}
+		rules = append(rules, line)
+	}
+	return rules
+}
+
+// application is what exists of an application.
+type application struct {
+	Role       bool
+	Privileged bool
+	Owner      string // of the database
+}
+
+func findApplication(ctx context.Context, c *session.Client, name string) (found application, err error) {
+	// pg_hba.conf has keywords, and PostgreSQL has names of its own.
+	reserved := []string{"all", "replication", "sameuser", "samerole", "samegroup", "public", "none", "template0", "template1"}
+	if slices.Contains(reserved, name) || strings.HasPrefix(name, "pg_") {
+		return found, fmt.Errorf("%w: the name %s is reserved; choose another", model.ErrRefused, name)
+	}
+	err = c.Query(ctx, `select json_build_object('role', r.oid is not null, 'privileged', rolsuper or rolreplication,
+		'owner', pg_get_userbyid(datdba)) from (select `+session.Literal(name)+`::name n) wanted
+		left join pg_roles r on rolname = n left join pg_database on datname = n`, &found)
+	switch {
+	case err != nil:
+	case found.Privileged:
+		err = fmt.Errorf("%w: the role %s exists, and is a superuser or may replicate; choose another name", model.ErrRefused, name)
+	case found.Owner != "" && found.Owner != name:
+		err = fmt.Errorf("%w: the database %s exists, and belongs to %s; choose another name", model.ErrRefused, name, found.Owner)
+	}
+	return found, err
+}
+
+// CheckApplication implements engine.Applications.
+func (e *Engine) CheckApplication(ctx context.Context, primary, name string) (exists bool, err error) {
+	err = e.withMember(ctx, primary, func(c *session.Client) error {
+		found, err := findApplication(ctx, c, name)
+		exists = found.Role
+		return err
+	})
+	return exists, err
+}
+
+// CreateApplication implements engine.Applications. It sends only the password's verifier, because
+// the server may log the statement.
+func (e *Engine) CreateApplication(ctx context.Context, primary, name, password string, reset bool) (set bool, err error) {
+	verifier, err := scramVerifier(password, []byte(rand.Text()), scramIterations)
+	if err != nil {
+		return false, err
+	}
+	err = e.withMember(ctx, primary, func(c *session.Client) error {
+		found, err := findApplication(ctx, c, name)
+		role := session.Identifier(name)
+		if set = !found.Role || reset; err == nil && set {
+			verb := map[bool]string{false: "create", true: "alter"}[found.Role]
+			err = c.Query(ctx, verb+" role "+role+" login password "+session.Literal(verifier), nil)
+		}
+		if err == nil && found.Owner == "" {
+			err = c.Query(ctx, "create database "+role+" owner "+role, nil)
+		}
+		return err
+	})
+	return set, err
+}

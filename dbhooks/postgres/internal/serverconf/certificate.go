@@ -1,0 +1,91 @@
+package serverconf
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/internal/dbca"
+)
+
+// renewalFailure is the latest failure to issue the server's certificate.
+type renewalFailure struct {
+	err error
+	// retry is set if the attempt is expensive.
+	retry time.Time
+}
+
+// RenewalError returns why the server's certificate could not be issued or renewed, or nil.
+func (m *Manager) RenewalError() error { return m.renewal.Load().err }
+
+// renewCertificate issues the server's certificate if that is due. A failure never keeps the server
+// from starting: it uses the certificate that it has, or the host's own settings.
+func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
+	managed, now := m.dialer.ManagedTLS(), time.Now()
+	if managed == nil {
+		m.renewal.Store(renewalFailure{})
+		return
+	} else if now.Before(m.renewal.Load().retry) {
+		return
+	}
+	host, _, _ := net.SplitHostPort(m.cfg.Address) // the agent's configuration has been validated
+	order := dbca.Order{Signer: dbca.Authority(managed.Signer), Names: append([]string{host}, managed.Names...), Life: life}
+	var failure renewalFailure
+	switch have := dbca.ReadServer(m.cfg.Dir); {
+	case order.IsMetBy(have, now):
+	case have != nil:
+		failure.err = order.Issue(m.cfg.Dir, now)
+	default:
+		if _, failure.err = order.Signer.ReadKey(m.cfg.Dir); failure.err != nil {
+			break
+		}
+		if checked, err := m.checkTLSWouldLoad(ctx); err != nil {
+			failure = renewalFailure{fmt.Errorf("cannot turn ssl on: %w", err), now.Add(RecheckInterval)}
+		} else if checked {
+			failure.err = order.Issue(m.cfg.Dir, now)
+		}
+	}
+	m.renewal.Store(failure)
+}
+
+// checkTLSWouldLoad returns an error if ssl = on could keep the server from starting: it was built
+// without TLS, or would load files that it does not load now.
+func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err error) {
+	parameters, err := m.data.Parameters()
+	if err != nil {
+		return false, err
+	}
+	t, err := m.NewTrial("", parameters)
+	if t == nil {
+		return false, err
+	}
+	defer t.Close()
+	if now, err := t.Show(ctx, "ssl"); err == nil && now == "on" {
+		return true, nil
+	}
+	for _, name := range []string{"ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"} {
+		if path, err := t.Show(ctx, name, conf.Set("ssl", "on")); err != nil {
+			return false, errors.New(ConfigErrors(err.Error()))
+		} else if path != "" {
+			return false, fmt.Errorf("%s is set although ssl is off, so its file may not load; unset it", name)
+		}
+	}
+	return true, nil
+}
+
+// certificateSettings returns the settings for a certificate that Ferryman has issued, if any, and
+// a comment that changes with it.
+func (m *Manager) certificateSettings() (all []conf.Setting, comment string) {
+	if m.dialer.ManagedTLS() == nil {
+		return nil, ""
+	}
+	certificate, path := dbca.ReadServer(m.cfg.Dir), dbca.ServerFile(m.cfg.Dir)
+	if certificate == nil {
+		return nil, ""
+	}
+	return []conf.Setting{conf.Set("ssl", "on"), conf.Set("ssl_cert_file", path), conf.Set("ssl_key_file", path)},
+		fmt.Sprintf("# The certificate's serial number is %X.\n", certificate.SerialNumber)
+}

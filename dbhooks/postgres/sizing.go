@@ -1,0 +1,66 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/host/proc"
+	"ferryman/model"
+)
+
+const (
+	mebibyte model.Bytes = 1 << 20
+	gibibyte model.Bytes = 1 << 30
+	// largeHost is the memory from which PostgreSQL's default shared_buffers is a waste.
+	largeHost = 4 * gibibyte
+)
+
+// sizeFor follows the advice of PostgreSQL's manual, and goes below none of its defaults.
+func sizeFor(memory, disk model.Bytes, nodes int) map[string]string {
+	within := func(size, least, most model.Bytes) string {
+		return fmt.Sprintf("%dMB", min(max(size, least), most)/mebibyte)
+	}
+	// Each node may need two while it is cloned. The rest are for the agents and for other tools.
+	senders := strconv.Itoa(10 + 2*nodes)
+	return map[string]string{
+		"shared_buffers":       within(memory/4, 128*mebibyte, 64*gibibyte),
+		"effective_cache_size": within(memory/4*3, 128*mebibyte, 4096*gibibyte),
+		"maintenance_work_mem": within(memory/16, 64*mebibyte, gibibyte),
+		// Four sorts on each of 100 connections then fill half of the memory.
+		"work_mem":              within(memory/800, 4*mebibyte, 64*mebibyte),
+		"max_wal_size":          within(disk/20, gibibyte, 16*gibibyte),
+		"max_wal_senders":       senders,
+		"max_replication_slots": senders,
+	}
+}
+
+var memorySetting = regexp.MustCompile(`^\s*(\d{1,9})\s*(|kB|MB|GB)\s*$`)
+
+// fixedMemory returns shared_buffers, or 0 if the parameters have none in a usual form.
+func fixedMemory(parameters map[string]string) model.Bytes {
+	units := map[string]model.Bytes{"": 8 << 10, "kB": 1 << 10, "MB": mebibyte, "GB": gibibyte}
+	for name, value := range parameters {
+		if m := memorySetting.FindStringSubmatch(value); m != nil && strings.EqualFold(name, "shared_buffers") {
+			n, _ := strconv.Atoi(m[1]) // the pattern allows only a number
+			return model.Bytes(n) * units[m[2]]
+		}
+	}
+	return 0
+}
+
+// adviseOnSize reports stock settings on a large host.
+func adviseOnSize(ctx context.Context, c *session.Client) ([]string, error) {
+	now, err := c.Settings(ctx, []string{"shared_buffers"})
+	memory := model.Bytes(proc.MemoryLimit())
+	if err != nil || now["shared_buffers"] != "128MB" || memory < largeHost {
+		return nil, err
+	}
+	sized := sizeFor(memory, 0, 0)
+	return []string{fmt.Sprintf("shared_buffers has its default of 128MB on a host with %s; ferryman desired set "+
+		"database.parameters.shared_buffers=%s database.parameters.effective_cache_size=%s",
+		memory.Human(), sized["shared_buffers"], sized["effective_cache_size"])}, nil
+}

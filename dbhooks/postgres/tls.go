@@ -1,0 +1,61 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/dbca"
+	"ferryman/model"
+)
+
+// tendTLS finds out which certificate the server presents, and whether it verifies its source's.
+// That takes a connection, so it is done only after a change, and once an hour for the expiry.
+func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info) error {
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	inputs := fmt.Sprint(in.Started, in.Loaded, cluster.TLS, e.settings.RenewalError(), time.Now().Hour())
+	if in.Receiver != nil {
+		inputs += fmt.Sprint(in.Receiver.PID, in.IsStreaming())
+	}
+	if err != nil || inputs == e.upkeep.tlsInputs {
+		return err
+	}
+	var status model.TLSStatus
+	certificate, err := e.dialer.ServerCertificate(ctx)
+	// After a timeline switch, conninfo has the quotes of primary_conninfo.
+	err = errors.Join(err, c.Query(ctx, "select to_json(exists (select from pg_stat_wal_receiver "+
+		"where conninfo <> '' and conninfo !~ 'sslmode=''?verify-'))", &status.Unverified))
+	if err != nil {
+		return err
+	}
+	if certificate != nil {
+		status.Ends = certificate.NotAfter
+	}
+	if host, _, _ := net.SplitHostPort(e.cfg.Address); certificate != nil && cluster.TLS != nil {
+		status.Issuer = dbca.Issuer(certificate, host, cluster.TLS.Trusted, time.Now())
+	}
+	e.upkeep.tlsInputs, e.upkeep.tlsWarnings = inputs, e.tlsWarnings(cluster.TLS, status)
+	e.tls.Store(&status)
+	return nil
+}
+
+// tlsWarnings explains why database.tls.managed has no effect on this server.
+func (e *Engine) tlsWarnings(managed *dbhooks.ManagedTLS, status model.TLSStatus) []string {
+	switch err := e.settings.RenewalError(); {
+	case managed == nil, errors.Is(err, dbca.ErrNoKey): // the agent reports why
+	case e.cfg.Extra[option.TLSCA] != "":
+		return []string{"database.tls.managed has no effect on this node, because its agent has " +
+			"database.tls_ca_file; remove one of the two"}
+	case err != nil:
+		return []string{fmt.Sprintf("the server's certificate cannot be issued: %v; fix that, or remove database.tls", err)}
+	case status.Issuer == "" && dbca.ReadServer(e.cfg.Dir) != nil:
+		return []string{"the server does not present the certificate that Ferryman has issued; reset the ssl settings " +
+			"of ALTER SYSTEM or, if it was started without Ferryman, run `ferryman restart NODE` for this node"}
+	}
+	return nil
+}

@@ -1,0 +1,110 @@
+package model
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"time"
+)
+
+// FormatDatabaseCA is the first state format in which Ferryman issues the databases' certificates.
+const FormatDatabaseCA = 5
+
+// The requests about the database CA. They require FormatDatabaseCA.
+const (
+	RequestAddCA     RequestKind = "add-ca"     // an agent has created the CA that the cluster lacks
+	RequestCertified RequestKind = "certified"  // an agent describes its Node
+	RequestRotateCA  RequestKind = "rotate-ca"  // create a next CA, which signs nothing yet
+	RequestConfirmCA RequestKind = "confirm-ca" // clients trust the next CA, so it may sign
+)
+
+// TLSPolicy is the desired state of the databases' certificates. It requires FormatDatabaseCA.
+type TLSPolicy struct {
+	// Managed has Ferryman issue and renew the certificates, and the replicas verify them.
+	Managed bool `json:"managed,omitempty"`
+	// Names are further host names and IP addresses that every certificate is valid for.
+	Names []string `json:"names,omitempty"`
+}
+
+// TLSPolicy returns database.tls of the accepted desired state.
+func (s State) TLSPolicy() TLSPolicy {
+	if s.Accepted == nil {
+		return TLSPolicy{}
+	}
+	return s.Accepted.Document.Database.TLS
+}
+
+// DatabaseCA is the public part of the certificate authority for the databases. Its keys are only
+// on the database hosts. It has no part in the agents' membership.
+type DatabaseCA struct {
+	// Current signs. Next will sign once an operator has confirmed that clients trust it. Previous
+	// is kept while a server may still present a certificate from it. All are in PEM format.
+	Current  string `json:"current"`
+	Next     string `json:"next,omitempty"`
+	Previous string `json:"previous,omitempty"`
+	// Rotating reports that an operator has asked for Next.
+	Rotating bool                     `json:"rotating,omitempty"`
+	Nodes    map[NodeID]CertifiedNode `json:"nodes,omitempty"`
+}
+
+// CertifiedNode is what an agent last saw of its database's certificate.
+type CertifiedNode struct {
+	// Issuer is the Fingerprint of the CA whose certificate the server presents for Address. It is
+	// empty if the server would fail verification.
+	Issuer  string `json:"issuer,omitempty"`
+	Address string `json:"address,omitempty"`
+	// Holds is the Fingerprint of the newest CA whose key the host has.
+	Holds string `json:"holds,omitempty"`
+}
+
+// CARequest accompanies RequestAddCA and RequestCertified.
+type CARequest struct {
+	Certificate string        `json:"certificate,omitempty"`
+	Node        CertifiedNode `json:"node,omitzero"`
+}
+
+// Fingerprint identifies a certificate in PEM format.
+func Fingerprint(certificate string) string {
+	sum := sha256.Sum256([]byte(certificate))
+	return hex.EncodeToString(sum[:8])
+}
+
+// IsWanted reports whether an agent should create a CA. ca may be nil.
+func (ca *DatabaseCA) IsWanted() bool { return ca == nil || ca.Rotating && ca.Next == "" }
+
+// Trusted returns the certificates that clients and replicas should trust. ca may be nil.
+func (ca *DatabaseCA) Trusted() []string {
+	if ca == nil {
+		return nil
+	}
+	return slices.DeleteFunc([]string{ca.Previous, ca.Current, ca.Next}, func(pem string) bool { return pem == "" })
+}
+
+// Verifiable returns the sorted addresses of the servers that pass verification. ca may be nil.
+func (ca *DatabaseCA) Verifiable() (addresses []string) {
+	for _, certificate := range ca.Trusted() {
+		for _, n := range ca.Nodes {
+			if n.Issuer == Fingerprint(certificate) {
+				addresses = append(addresses, n.Address)
+			}
+		}
+	}
+	slices.Sort(addresses)
+	return addresses
+}
+
+// TLSStatus describes the encryption of a running server's connections.
+type TLSStatus struct {
+	// Ends is when the server's certificate expires. It is zero if the server offers no TLS.
+	Ends time.Time `json:"ends,omitzero"`
+	// Issuer is as in CertifiedNode.
+	Issuer string `json:"issuer,omitempty"`
+	// Unverified reports that a replica does not verify the certificate of its source.
+	Unverified bool `json:"unverified,omitempty"`
+}
+
+// isAboutCA reports whether r needs FormatDatabaseCA.
+func (r Request) isAboutCA() bool {
+	return slices.Contains([]RequestKind{RequestAddCA, RequestCertified, RequestRotateCA, RequestConfirmCA}, r.Kind) ||
+		r.CA != CARequest{}
+}

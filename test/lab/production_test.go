@@ -1,0 +1,240 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman/internal/wait"
+	"ferryman/model"
+	"ferryman/test/internal/harness"
+)
+
+// spareHost replaces a dead host, under its name.
+const spareHost = "n4"
+
+// productionTest runs docs/start/production.md and docs/postgresql/tls.md on any release of Debian.
+type productionTest struct {
+	labCluster
+	caFile string
+
+	mu    sync.Mutex
+	url   string
+	rows  []int
+	fails []error
+}
+
+func productionPage(t *testing.T, section string) []string {
+	t.Helper()
+	blocks := guideBlocks(t, "start/production.md", section)
+	for i, block := range blocks {
+		// The images have the versioned package, but not the one that depends on it.
+		blocks[i] = strings.NewReplacer("/mnt/backups", "/shared/backups", " postgresql ", " postgresql-common ").Replace(block)
+	}
+	return blocks
+}
+
+func TestProductionGuide(t *testing.T) {
+	s, all := &productionTest{labCluster: newLabCluster(t), caFile: filepath.Join(t.TempDir(), "ca.pem")}, labHosts
+	s.logUnitsOnFailure(t)
+	create := productionPage(t, "On each host")
+	s.installPackages(t, create[0])
+	labHosts = without(all, spareHost)
+	t.Cleanup(func() { labHosts = all })
+	s.run(t, "n1", "install -d -o postgres /shared/backups")
+	s.quickStart(t, create[1], func(host string) string { return strings.Replace(create[2], "--zone b", "--zone "+host, 1) })
+	s.run(t, "n2", quickRollouts)
+	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
+	s.awaitCleanReview(t)
+	s.awaitOutputOnAll(t, localPsql+"'show shared_buffers'", "512MB")
+	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+
+	s.trust(t, s.run(t, "n2", "cat /srv/orders-ca.pem"))
+	s.url = strings.Replace(s.run(t, "n2", "cat /srv/shop.url"), "orders-ca.pem", s.caFile, 1)
+	if err := s.exec(t.Context(), s.url, "create table orders (n int primary key)"); err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	var writer sync.WaitGroup
+	writer.Go(func() { s.write(ctx) })
+	defer writer.Wait()
+	defer stop()
+	runScenarios(t,
+		scenario{"repeated commands", s.repeatCommands}, scenario{"HAProxy", s.connectThroughHAProxy},
+		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
+		scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
+}
+
+// trust gives the client a CA file.
+func (s *productionTest) trust(t *testing.T, authorities string) {
+	t.Helper()
+	if err := errors.Join(os.WriteFile(s.caFile+".new", []byte(authorities), 0o600), os.Rename(s.caFile+".new", s.caFile)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (s *productionTest) exec(ctx context.Context, url, sql string) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	config, err := pgconn.ParseConfig(url)
+	if err != nil {
+		return err
+	}
+	config.LookupFunc = func(_ context.Context, host string) ([]string, error) { // the clients have no DNS
+		return []string{strings.Replace(host, "n", "10.77.0.1", 1)}, nil
+	}
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	_, err = conn.Exec(ctx, sql).ReadAll()
+	return err
+}
+
+// write inserts each row on a new connection.
+func (s *productionTest) write(ctx context.Context) {
+	for n := 0; wait.Sleep(ctx, 250*time.Millisecond); n++ {
+		err := s.exec(ctx, s.url, fmt.Sprintf("insert into orders values (%d)", n))
+		s.mu.Lock()
+		if err == nil {
+			s.rows = append(s.rows, n)
+		} else {
+			s.fails = append(s.fails, err)
+		}
+		s.mu.Unlock()
+	}
+}
+
+// checkWrites waits for a new row, and checks all rows and the failures since the last call.
+func (s *productionTest) checkWrites(t *testing.T, mayFail bool) {
+	t.Helper()
+	s.mu.Lock()
+	before := len(s.rows)
+	s.mu.Unlock()
+	var rows []int
+	var fails []error
+	harness.Slow.Until(t, "the application writes", func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if len(s.rows) <= before+1 {
+			return fmt.Errorf("it does not: %v", s.fails[max(len(s.fails), 1)-1:])
+		}
+		rows, fails, s.fails = s.rows, s.fails, nil
+		return nil
+	})
+	for _, err := range fails {
+		if !mayFail || strings.Contains(err.Error(), "certificate") {
+			t.Errorf("a write failed: %v", err)
+		}
+	}
+	list := strings.Trim(strings.ReplaceAll(fmt.Sprint(rows), " ", ","), "[]")
+	if err := s.exec(t.Context(), s.url, fmt.Sprintf("do $$ begin assert (select count(*) from orders where n in (%s)) = %d; end $$",
+		list, len(rows))); err != nil {
+		t.Errorf("rows are missing: %v", err)
+	}
+}
+
+func (s *productionTest) awaitCleanReview(t *testing.T) {
+	t.Helper()
+	harness.Slow.Until(t, "the review is clean", func() error {
+		out, err := s.try(labHosts[0], "ferryman", "review")
+		if err != nil {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+func (s *productionTest) repeatCommands(t *testing.T) {
+	before := s.currentReport(t).State.Accepted.Document
+	s.runBlock(t, "n3", productionPage(t, "On any one host")[0])
+	if after := s.currentReport(t).State.Accepted.Document; after.Generation != before.Generation {
+		t.Errorf("the desired state has changed from %+v to %+v", before, after)
+	}
+	s.mustFail(t, "n1", "ferryman app create ferryman", "superuser")
+	s.checkWrites(t, false)
+}
+
+func (s *productionTest) connectThroughHAProxy(t *testing.T) {
+	// The clients' network does not resolve the hosts' names.
+	config := strings.NewReplacer(" n1:5432\n", " 10.77.0.11:5432\n", " n2:5432\n", " 10.77.0.12:5432\n", " n3:5432\n", " 10.77.0.13:5432\n").
+		Replace(s.run(t, "n2", "cat /srv/haproxy.cfg") + "\n")
+	path := filepath.Join(t.TempDir(), "haproxy.cfg")
+	proxy := exec.CommandContext(t.Context(), "haproxy", "-f", path)
+	if err := errors.Join(os.WriteFile(path, []byte(config), 0o600), proxy.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = proxy.Wait() })
+	user, rest, _ := strings.Cut(s.url, "@")
+	_, options, _ := strings.Cut(rest, "/")
+	for port, role := range map[int]string{5000: "read-write", 5001: "read-only"} {
+		url := fmt.Sprintf("%s@127.0.0.1:%d/%s", user, port, strings.Replace(options, "read-write", role, 1))
+		harness.Slow.Until(t, "HAProxy finds a server that is "+role, func() error { return s.exec(t.Context(), url, "table orders") })
+	}
+}
+
+// renew makes every host issue a certificate, by removing the file on one and adding a name.
+func (s *productionTest) renew(t *testing.T) {
+	s.run(t, "n1", "rm /var/lib/postgresql/*/ferryman-server.pem")
+	s.runBlock(t, "n2", strings.Join(guideBlocks(t, "postgresql/tls.md", "Certificates from Ferryman"), "\n"))
+	s.awaitOutputOnAll(t, "openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | "+
+		"openssl x509 -noout -ext subjectAltName | grep -c db.example.com", "1")
+	s.checkWrites(t, false)
+}
+
+func (s *productionTest) rotate(t *testing.T) {
+	steps, old := guideBlocks(t, "postgresql/tls.md", "Rotating the CA"), s.currentReport(t).State.DatabaseCA.Current
+	s.runBlock(t, "n3", steps[0])
+	s.checkWrites(t, false)
+	s.trust(t, s.run(t, "n3", "cat /srv/orders-ca.pem"))
+	harness.Slow.Until(t, "the rotation is confirmed", func() error {
+		_, err := s.try("n3", "sh", "-c", steps[1])
+		return err
+	})
+	s.await(t, "the old CA is gone", harness.Holds(func(r model.Report) bool { return len(r.State.DatabaseCA.Trusted()) == 1 }))
+	next := s.ferryman(t, "n1", "certs database-ca")
+	if strings.Contains(old, strings.TrimSpace(next)) {
+		t.Error("the CA is still the old one")
+	}
+	s.trust(t, next)
+	s.awaitCleanReview(t)
+	s.checkWrites(t, false)
+}
+
+func (s *productionTest) replacePrimary(t *testing.T) {
+	old := harness.PrimaryHost(s.currentReport(t))
+	s.lab(t, "kill", old)
+	labHosts = without(labHosts, old)
+	s.checkWrites(t, true)
+	steps := strings.Replace(productionPage(t, "Replacing a host")[0], "n3", old, 1)
+	s.runBlock(t, labHosts[0], "exec >/root/token\n"+steps)
+	join := strings.NewReplacer("--join n1", "--join "+labHosts[0]+" --address "+spareHost+" --name "+old, "--zone b", "--zone new").
+		Replace(productionPage(t, "On each host")[2])
+	s.runBlock(t, spareHost, "echo "+s.run(t, labHosts[0], "tail -n 1 /root/token")+" | "+join)
+	s.awaitCleanReview(t)
+	s.await(t, "all servers pass verification", harness.Holds(func(r model.Report) bool {
+		return strings.Contains(fmt.Sprint(r.State.DatabaseCA.Verifiable()), spareHost)
+	}))
+	s.run(t, spareHost, "test -s /etc/ferryman/backup/encryption-key")
+	labHosts = append(labHosts, spareHost)
+	s.checkWrites(t, true)
+}
+
+func (s *productionTest) handBack(t *testing.T) {
+	s.onEach(t, "ferryman hand-back --yes", labHosts...)
+	s.awaitOutputOnAll(t, "openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | "+
+		"openssl x509 -noout -checkend 600000000", "Certificate will not expire")
+	s.checkWrites(t, false)
+}
