@@ -66,7 +66,7 @@ func (g majorGuide) createManyTables(t *testing.T) {
 // the removal of the old version. pgbench runs behind PgBouncer, and must see no error.
 func TestMajorUpgradeGuide(t *testing.T) {
 	g := newMajorGuide(t)
-	const database = ", parameters: {shared_preload_libraries: pg_stat_statements}, " +
+	const database = ", parameters: {shared_preload_libraries: pg_stat_statements}, tls: {managed: true}, " +
 		"access: [local all all peer, host all all all scram-sha-256]"
 	g.bootstrapOlderVersion(t, g.desiredStateScript(database)+withDisksAndBackups+withoutJIT)
 	g.fill(t, harness.Rounds(20, schema.DefaultTables))
@@ -90,6 +90,7 @@ func TestMajorUpgradeGuide(t *testing.T) {
 		scenario{"reboot", g.runReboot},
 		scenario{"minor upgrade", g.runMinorUpgrade},
 	)
+	g.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
 }
 
 // expectNoClientError checks that pgbench is still running and has logged no error. pgbench aborts
