@@ -220,7 +220,9 @@ func (k *SlotKeeper) tendPrimary(ctx context.Context, c *session.Client, in sess
 	if err != nil {
 		return nil, err
 	}
-	k.upkeep.feedsReserve = slices.ContainsFunc(all, replslot.Slot.IsReserve)
+	if k.upkeep.feedsReserve = slices.ContainsFunc(all, replslot.Slot.IsReserve); !k.upkeep.feedsReserve {
+		k.unreplicated.Update((*unreplicated).forgetReserve)
+	}
 	k.upkeep.differences = replslot.LocalOnlyWarnings(all, in.Major())
 	k.upkeep.idle = replslot.IdleSince(all, k.upkeep.idle, time.Now())
 	tasks := k.primaryTasks(all, k.upkeep.idle, in.LSN, datadir.DiskUsage(data))

@@ -27,6 +27,13 @@ func (u *unreplicated) forget() {
 	u.found, u.due = nil, time.Time{}
 }
 
+const reserveSlots = "the replication slots that keep the reserve of the major upgrade current"
+
+// forgetReserve drops the reserve's slots, which are gone. The next check may be minutes away.
+func (u *unreplicated) forgetReserve() {
+	u.found = slices.DeleteFunc(slices.Clone(u.found), func(what string) bool { return what == reserveSlots })
+}
+
 // record stores the result of a check, unless it failed or a later one has finished first. Slow
 // checks, as with very many tables, are repeated less often.
 func (u *unreplicated) record(began time.Time, found []string, err error) {
@@ -69,7 +76,7 @@ func (k *SlotKeeper) FindUnreplicated(ctx context.Context, c *session.Client, li
 		}
 	}
 	if wayBack {
-		found = append(found, "the replication slots that keep the reserve of the major upgrade current")
+		found = append(found, reserveSlots)
 	}
 	found = append(found, report.List("the rows of unlogged tables in database %s", databases)...)
 	return err
