@@ -65,7 +65,7 @@ func (s *ndbRandomTest) hostFaults() []random.Action {
 	}.actions()
 	for i, action := range actions {
 		actions[i].Do = func(t *testing.T, target random.Target) {
-			// A data node gives up on its peers after this time, and each lookup takes five seconds.
+			// A data node gives up on its peers after this time, and a lookup takes five seconds.
 			if action.Name == "slow-dns" && strings.Contains(harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired), "StartPartialTimeout") {
 				s.editDesired(t, `StartPartialTimeout: \d+, `, "")
 				s.settle(t, s.version)
