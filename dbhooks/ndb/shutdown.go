@@ -34,8 +34,9 @@ func (d *dataNode) StopWithCluster(ctx context.Context) error {
 	case node.State == mgm.NoContact: // it is exiting with the others, or has never joined them
 		exiting, cancel := context.WithTimeout(ctx, exitGrace)
 		defer cancel()
-		if d.awaitExit(exiting) != nil {
-			return d.terminate(ctx)
+		if d.awaitExit(exiting) != nil { // it may still be serving
+			return blocked("the data node is running, but the management node has no contact with it, so a signal " +
+				"could lose its latest commits; repair the connection, or stop its unit by hand to accept that")
 		}
 	case node.State != mgm.ShuttingDown:
 		if err := client.StopAll(ctx); err != nil {

@@ -180,8 +180,8 @@ func (r Root) PackagesChanged() (latest time.Time) {
 	return latest
 }
 
-// relevant matches the packages whose versions decide how a database behaves. Hosts differ in many
-// others for good reasons.
+// relevant matches the packages whose versions decide how a database behaves. Differences in other
+// packages are normal, and are not reported.
 var relevant = regexp.MustCompile(`^(libc6|glibc|libicu[0-9]*|libssl[0-9.]+(t64)?|openssl-libs|tzdata|systemd|pgbackrest|` +
 	`postgresql-?[0-9]+(-server|-postgis-[0-9]+)?|(redis|valkey)(-server)?|mysql-cluster-\S+)$`)
 
