@@ -172,7 +172,9 @@ func TestFailedCloneExplainsAndCleansUp(t *testing.T) {
 		_, err := n.try(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
 		failsWith(t, err, why)
 		n.leftNoCopies(space)
-		n.answers("select 'runs on'", "runs on")
+		if in, err := n.Status(t.Context()); err != nil || !in.Running || in.Initialised {
+			t.Errorf("got %+v, %v; want a unit that still waits for a clone", in, err)
+		}
 	}
 	succeed(t, os.Chmod(space, 0o500))
 	refused("database.tablespace_dirs")

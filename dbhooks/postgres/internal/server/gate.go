@@ -31,7 +31,7 @@ const gatePrefix = ".ferryman-gate."
 // that line as further arguments. The permission to start exists only in the pipe's buffer, so no
 // other process can use it. The FIFO gets its final name once it has a reader. The server starts in
 // the data directory, its third word, where the interlock looks for the exemption.
-const gateScript = `trap 'exit 0' INT TERM; trap '' HUP
+const gateScript = `trap 'rm -f ` + gatePrefix + `$$; exit 0' INT TERM; trap '' HUP
 rm -f ` + gatePrefix + `*; fifo=` + gatePrefix + `
 mkfifo -m 600 ${fifo}new && exec 3<>${fifo}new && mv ${fifo}new $fifo$$ || exit
 echo 'ferryman: PostgreSQL will start once the cluster has assigned its role' >&2
