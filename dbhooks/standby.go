@@ -16,6 +16,8 @@ package dbhooks
 type StandbySource struct {
 	// Addresses are those of the source's databases; there may be none.
 	Addresses []string `json:"addresses,omitempty"`
+	// CA has the certificates, in PEM format, with which to verify them, if any.
+	CA string `json:"ca,omitempty"`
 	// Repository holds the source's backups and archive. It is nil if there is none.
 	Repository *Repository `json:"repository,omitempty"`
 }

@@ -45,6 +45,8 @@ const (
 	EventTopologyChanged EventCode = "topology-changed"
 	// A database that was down was started.
 	EventDatabaseStarted EventCode = "database-started"
+	// A process of a database died, and the server ended all sessions and recovered by itself.
+	EventDatabaseCrashed EventCode = "database-crashed"
 	// An engine changed a database as part of a step, for example by dropping a replication slot.
 	EventDatabaseChanged EventCode = "database-changed"
 	// A node had writes that the primary lacks or may lack.

@@ -117,6 +117,9 @@ type HostStatus struct {
 	UpdateProgram bool `json:"updateProgram,omitempty"`
 	// Relocates reports that `ferryman relocate` is needed, and that root lets Ferryman start it.
 	Relocates bool `json:"relocates,omitempty"`
+	// Problems are what keeps the agent from controlling its units, or the guard from fencing. Each
+	// ends with its remedy.
+	Problems []string `json:"problems,omitempty"`
 	// AbandonedTurn is the Token of the node's turn if no command holds that turn any more.
 	AbandonedTurn string `json:"abandonedTurn,omitempty"`
 }

@@ -116,6 +116,8 @@ type Instance struct {
 	TLS *TLSStatus `json:"tls,omitempty"`
 	// Upkeep lists the destructive maintenance tasks that the instance needs.
 	Upkeep []Upkeep `json:"upkeep,omitempty"`
+	// Crashed is when the server last began a crash recovery of its own, without having exited.
+	Crashed time.Time `json:"crashed,omitzero"`
 	// LastError is the last fatal line in the log of a server that is down or cannot replicate.
 	LastError string `json:"lastError,omitempty"`
 	// Blockers say why the instance must not be stopped now.

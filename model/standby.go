@@ -13,6 +13,9 @@ type StandbyPolicy struct {
 	// Sources are the addresses (host:port) of the source's databases. If there are none, the nodes
 	// only read the archive in the backup repository.
 	Sources []string `json:"sources,omitempty"`
+	// SourceCA has the certificates, in PEM format, with which the nodes verify the sources. It
+	// requires FormatDatabaseCA.
+	SourceCA string `json:"sourceCA,omitempty"`
 	// Demote confirms that a cluster that has a primary is to stop accepting writes.
 	Demote bool `json:"demote,omitempty"`
 	// Promote ends the standby. It has no effect once the cluster has a primary.

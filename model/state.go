@@ -334,6 +334,8 @@ type Member struct {
 	// Foreign reports that an external CA issues and renews the node's certificate. Its signature
 	// also identifies the node.
 	Foreign bool `json:"foreign,omitempty"`
+	// Crashed is the last Instance.Crashed that an event has reported. It requires FormatHosts.
+	Crashed time.Time `json:"crashed,omitzero"`
 }
 
 // Want is a member's intended membership state.
