@@ -27,6 +27,7 @@ func (s postgresCluster) loadSchema(t *testing.T, tables int) *generatedSchema {
 // loadSchemaOn is like loadSchema, for a primary that Ferryman need not manage.
 func (s postgresCluster) loadSchemaOn(t *testing.T, primary string, tables int) *generatedSchema {
 	t.Helper()
+	s.mustSQL(t, primary, "alter role postgres password '"+ownerPassword+"'") // the guides give it none
 	g := &generatedSchema{cluster: s, source: schema.New(1, tables)}
 	g.commit(t, primary, g.source.Create())
 	return g

@@ -172,7 +172,6 @@ func (s *standbyTest) create(t *testing.T) {
 	s.awaitOn(t, s.east[0], "the first backup", func(r model.Report) bool {
 		return r.State.Backups != nil && hasBackup(r.State.Backups)
 	})
-	s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)), "alter role postgres password '"+ownerPassword+"'")
 	s.tables = s.loadSchema(t, schema.DefaultTables)
 
 	west := s.west[0]
