@@ -349,7 +349,7 @@ func (t *term) turn() {
 	t.lease(s)
 	cmd, d := Batch(s, t.view, t.outcomes(s), now)
 	cmd.Writes = t.outage.change(s, t.view, now)
-	cmd.Reachability = reachabilityChanges(s, t.view, now)
+	cmd.Reachability, cmd.Crashes = reachabilityChanges(s, t.view, now), unrecordedCrashes(s, t.view)
 	d.Waits = append(d.Waits, t.externalWaits(s)...)
 	switch {
 	case cmd.Empty():

@@ -36,3 +36,15 @@ func reachabilityChanges(s model.State, v model.View, now time.Time) (changes []
 	}
 	return changes
 }
+
+// unrecordedCrashes returns the crash recoveries that no event has recorded yet.
+func unrecordedCrashes(s model.State, v model.View) (crashes []state.Crash) {
+	for id, m := range s.Members {
+		for _, svc := range v.Nodes[id].Status.Services {
+			if at := svc.Instance.Crashed; s.Format >= model.FormatHosts && at.After(m.Crashed) {
+				crashes = append(crashes, state.Crash{Node: id, At: at})
+			}
+		}
+	}
+	return crashes
+}

@@ -64,3 +64,29 @@ func TestUnreachableNodeCausesOneEvent(t *testing.T) {
 		}
 	}
 }
+
+func TestCrashRecoveryCausesOneEvent(t *testing.T) {
+	t.Parallel()
+	first := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
+	s := model.State{Cluster: "c", Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"}}}
+	for i, c := range []struct {
+		format  uint32
+		crashed time.Time
+		events  int
+	}{
+		{model.FormatOperations, first, 0},
+		{model.FormatHosts, time.Time{}, 0},
+		{model.FormatHosts, first, 1},
+		{model.FormatHosts, first, 0},
+		{model.FormatHosts, time.Time{}, 0}, // the agent has restarted
+		{model.FormatHosts, first.Add(time.Minute), 1},
+	} {
+		s.Format = c.format
+		status := model.NodeStatus{Services: []model.ServiceStatus{{Instance: model.Instance{Crashed: c.crashed}}}}
+		v := model.View{Nodes: map[model.NodeID]model.NodeView{"a": {Status: status}}}
+		next, events, err := state.Apply(s, state.Command{At: first, Crashes: unrecordedCrashes(s, v)})
+		if s = next; err != nil || len(events) != c.events {
+			t.Fatalf("turn %d: got %v, %v; want %d events", i, events, err, c.events)
+		}
+	}
+}

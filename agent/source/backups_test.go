@@ -66,7 +66,8 @@ func TestParseBackupsSection(t *testing.T) {
 func TestStandbyMayHaveOnlyASecondRepository(t *testing.T) {
 	t.Parallel()
 	const rest = "nodes: 3\ndatabase: {engine: postgresql}\nbackups: {second: {repository: {path: /b}}}\nstandby: "
-	for block, want := range map[string]string{`{sources: ["east:5432"]}`: "<nil>", "{}": "needs sources"} {
+	for block, want := range map[string]string{`{sources: ["east:5432"]}`: "<nil>", "{}": "needs sources",
+		`{sources: ["east:5432"], sourceCA: /etc/ca.pem}`: "certificates in PEM format"} {
 		if _, err := source.Parse([]byte(rest+block), ""); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("standby: %s: got %v, want %s", block, err, want)
 		}

@@ -1,6 +1,8 @@
 package source
 
 import (
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"maps"
 	"math"
@@ -301,6 +303,8 @@ func (c *checker) standby(d model.Document) {
 		c.refuse(err != nil || !hostPattern.MatchString(host) || number == 0 || strconv.FormatUint(number, 10) != port,
 			fmt.Sprintf("standby.sources[%d]", i), "the value is not an address of the form HOST:PORT")
 	}
+	c.refuse(s.SourceCA != "" && !isCertificates(s.SourceCA), "standby.sourceCA", "the value must consist of "+
+		"certificates in PEM format, with their line breaks; in YAML, indent them under `sourceCA: |`")
 	p := s.Promote
 	if p == nil {
 		return
@@ -313,6 +317,16 @@ func (c *checker) standby(d model.Document) {
 	_, ok := model.ParsePlaceToken(p.At)
 	c.refuse(p.At != "" && (!ok || len(p.At) > 200), "standby.promote.at",
 		"%q is not a replication position as shown by `ferryman status` on the demoted cluster", short(p.At))
+}
+
+// isCertificates reports whether text has nothing but certificates. A key must not be replicated.
+func isCertificates(text string) bool {
+	block, rest := pem.Decode([]byte(text))
+	if block == nil || block.Type != "CERTIFICATE" {
+		return false
+	}
+	_, err := x509.ParseCertificate(block.Bytes)
+	return err == nil && (strings.TrimSpace(string(rest)) == "" || isCertificates(string(rest)))
 }
 
 // maxApplyDelay is the upper limit of PostgreSQL's recovery_min_apply_delay.

@@ -30,6 +30,11 @@ func applyCommand(tx *txn.Tx, c Command) error {
 			return err
 		}
 	}
+	for _, crash := range c.Crashes {
+		if err := recordCrash(tx, crash); err != nil {
+			return err
+		}
+	}
 	if c.Writes != nil {
 		if err := recordWrites(tx, *c.Writes); err != nil {
 			return err

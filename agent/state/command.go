@@ -37,6 +37,8 @@ type Command struct {
 	Written   *model.Written     `json:"written,omitempty"`
 	// Reachability requires FormatOperations.
 	Reachability []Reachability `json:"reachability,omitempty"`
+	// Crashes requires FormatHosts.
+	Crashes []Crash `json:"crashes,omitempty"`
 }
 
 // Bootstrap creates the cluster with its first member, in that member's Format.
@@ -50,7 +52,7 @@ type Bootstrap struct {
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
 		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil &&
-		len(c.Reachability) == 0
+		len(c.Reachability) == 0 && len(c.Crashes) == 0
 }
 
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of

@@ -61,3 +61,25 @@ func recordReachability(tx *txn.Tx, r Reachability) error {
 	}
 	return nil
 }
+
+// Crash is the leader's finding that a node's database has recovered from a crash by itself.
+type Crash struct {
+	Node model.NodeID `json:"node"`
+	At   time.Time    `json:"at"`
+}
+
+// recordCrash emits an event, and stores the time so that no later leader repeats it.
+func recordCrash(tx *txn.Tx, c Crash) error {
+	if tx.State.Format < model.FormatHosts {
+		return txn.Refuse("crashes cannot be recorded until all agents are upgraded (the cluster "+
+			"state must have format %d)", model.FormatHosts)
+	}
+	if m, ok := tx.State.Members[c.Node]; ok {
+		m.Crashed = c.At
+		tx.State.Members[c.Node] = m
+		tx.Event("node", model.EventDatabaseCrashed, c.Node, 0, true, "a process of the database on %s died at %s, so "+
+			"the server ended all sessions and ran crash recovery; look for the cause in the server log and, "+
+			"for the OOM killer, in `journalctl -k`", m.Name, txn.FormatTime(c.At))
+	}
+	return nil
+}

@@ -285,6 +285,8 @@ backups:
 #standby:
   # Addresses of the source's databases, to stream from whichever is its primary.
   #sources: ["db1.east.example.com:5432", "db2.east.example.com:5432"]
+  # CA certificates in PEM format. If set, the nodes require verify-full toward the sources.
+  #sourceCA: ""
   # Confirms that a cluster that has a primary is to stop accepting writes.
   #demote: true
   # Makes the cluster writable and the owner of the backup repository. Set either at or

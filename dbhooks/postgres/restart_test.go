@@ -476,3 +476,22 @@ func TestFencedPrimaryOnAnotherAddressIsReported(t *testing.T) {
 	a.must(model.OpFence, model.Args{Epoch: 1})
 	a.until("it is down", func(in model.Instance) bool { return !in.Running && !in.Writable })
 }
+
+func TestCrashOfABackendIsReported(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	reconnected := func(why, sql string) model.Instance {
+		t.Helper()
+		n.until("the agent has a session", func(in model.Instance) bool { return in.Healthy })
+		n.ask(sql)
+		return n.until(why, func(in model.Instance) bool { return in.Healthy })
+	}
+	const endSessions = "select pg_terminate_backend(pid, 60000) from pg_stat_activity where application_name = 'ferryman'"
+	if in := reconnected("it has a new session", endSessions); !in.Crashed.IsZero() {
+		t.Errorf("a terminated session was taken for a crash at %s", in.Crashed)
+	}
+	pid, err := strconv.Atoi(n.ask("select pid from pg_stat_activity where backend_type = 'walwriter'"))
+	succeed(t, err)
+	succeed(t, syscall.Kill(pid, syscall.SIGKILL))
+	n.until("it has recovered", func(in model.Instance) bool { return in.Healthy && !in.Crashed.IsZero() })
+}

@@ -57,6 +57,7 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 		e.observe(ctx, st, p, data, &out)
 	}
 	e.describeStuck(ctx, st, p, data, &out)
+	out.Work, out.Crashed = e.monitor.ReplayedSoFar(out.Work), e.monitor.LastCrash()
 	if why := e.probe.Problem(0, time.Now()); why != "" && !out.Healthy && out.Work == nil {
 		out.DiskFailed, out.Reason = true, why
 	}

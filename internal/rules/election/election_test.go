@@ -95,6 +95,7 @@ func TestCandidateRankingCriteriaApplyInOrder(t *testing.T) {
 		func(n *Node) { n.Stopped = true },
 		func(n *Node) { n.Unfit = true },
 		func(n *Node) { n.Failed = true },
+		func(n *Node) { n.Uncertified = true },
 		func(n *Node) { n.Unapplied = true },
 		func(n *Node) { n.WrongVersion = true },
 		func(n *Node) { n.Priority = -1 },

@@ -50,6 +50,7 @@ type Node struct {
 	Stopped      bool // it may come up with less than it reported
 	Unfit        bool // it would reject writes, or could not hold a lease
 	Failed       bool // it is the primary that is being replaced
+	Uncertified  bool // clients that verify the cluster's certificates would refuse it
 	Unapplied    bool // its replay is delayed or paused, which prolongs a promotion
 	WrongVersion bool
 	Priority     int
@@ -78,6 +79,6 @@ func (n Node) score() []int {
 		return 1
 	}
 	return []int{unless(!n.Primary || n.Failed), unless(n.Order == 0), unless(n.Inactive), unless(n.Stopped),
-		unless(n.Unfit), unless(n.Failed), unless(n.Unapplied), unless(n.WrongVersion), n.Priority,
-		unless(n.Updating), int(n.Offset >> 16), unless(n.Leader)}
+		unless(n.Unfit), unless(n.Failed), unless(n.Uncertified), unless(n.Unapplied), unless(n.WrongVersion),
+		n.Priority, unless(n.Updating), int(n.Offset >> 16), unless(n.Leader)}
 }

@@ -186,7 +186,7 @@ func standbySource(s model.State, secretsDir string) *dbhooks.StandbySource {
 	if s.Standby == nil {
 		return nil
 	}
-	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources}
+	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources, CA: s.StandbyPolicy().SourceCA}
 	// Withhold a replacing cluster's repository: using it can overwrite data, so the operator
 	// decides.
 	if policy := s.BackupPolicy(); policy != nil && s.ReplacedBy == "" {

@@ -230,6 +230,7 @@ func checkSupported(tx *txn.Tx, d model.Document) error {
 		{"backups.expireUnproven", d.Backups != nil && d.Backups.ExpireUnproven, model.FormatProofs},
 		{"hosts", !reflect.ValueOf(d.Hosts).IsZero(), model.FormatHosts},
 		{"database.tls", !reflect.ValueOf(d.Database.TLS).IsZero(), model.FormatDatabaseCA},
+		{"standby.sourceCA", d.Standby != nil && d.Standby.SourceCA != "", model.FormatDatabaseCA},
 		{"stopped", d.Stopped, model.FormatHosts},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
 		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},

@@ -3,12 +3,35 @@ package monitor
 import (
 	"cmp"
 	"sync"
+	"time"
 
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/model"
 )
+
+// lastCrash detects the crash of a backend. The postmaster then replaces all of its children, and
+// that is the only case in which it starts a second checkpointer.
+type lastCrash struct{ postmaster, checkpointer, at time.Time }
+
+// observe takes the start times of both processes. The checkpointer's is zero if there is none.
+func (c *lastCrash) observe(postmaster, checkpointer time.Time) {
+	if checkpointer.IsZero() {
+		return
+	}
+	if postmaster.Equal(c.postmaster) && !checkpointer.Equal(c.checkpointer) {
+		c.at = checkpointer
+	}
+	c.postmaster, c.checkpointer = postmaster, checkpointer
+}
+
+// LastCrash returns when the server last began to recover from the crash of a backend, or zero.
+func (m *Monitor) LastCrash() time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.crash.at
+}
 
 // CrashLoop detects a server whose crash recovery keeps starting over. The postmaster survives
 // these crashes, so its unit notices nothing, and each attempt looks like progress.

@@ -33,6 +33,7 @@ type Monitor struct {
 	replies standbyReplies
 	last    session.Info // result of the last successful query
 	lastPID int          // postmaster that last describes
+	crash   lastCrash
 	drained drained
 	slow    slowDetails
 	written wal.Position // the last position at which the server was seen as a primary
@@ -121,6 +122,7 @@ func (m *Monitor) watchWith(
 	m.mu.Lock()
 	if err == nil && p != nil {
 		m.last, m.lastPID = in, p.Pid
+		m.crash.observe(in.Since.Time, c.Checkpointer.Time)
 	}
 	if session.HasCode(err, session.LockTimeout) && c.Database == session.MainDatabase {
 		m.dialer.NoteLock()

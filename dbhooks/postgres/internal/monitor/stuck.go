@@ -18,6 +18,22 @@ type recoveryProgress struct {
 	pid   int
 	at    uint64
 	since time.Time
+	first model.Bytes // the LSN at which the current replay was first seen
+}
+
+// ReplayedSoFar returns w with the amount of WAL replayed in place of the LSN, if it is a replay.
+func (m *Monitor) ReplayedSoFar(w *model.Work) *model.Work {
+	r := &m.recovery
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if w == nil || w.What != postmaster.Replaying {
+		r.first = 0
+		return w
+	}
+	if r.first == 0 || w.Done < r.first {
+		r.first = w.Done
+	}
+	return &model.Work{What: w.What, Done: w.Done - r.first}
 }
 
 // StalledFor returns how long the standby with postmaster pid has neither streamed nor advanced.

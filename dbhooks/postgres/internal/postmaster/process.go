@@ -236,11 +236,15 @@ func (p *Process) Title(kind string) string {
 // HasChild reports whether there is a child process of a kind, such as "walsender".
 func (p *Process) HasChild(kind string) bool { return len(p.Titles(kind)) > 0 }
 
+// Replaying is the Work.What of a recovery. Its Done is an LSN, until the engine's Status subtracts
+// the first one.
+const Replaying = "is replaying WAL"
+
 // ReplayWork returns the recovery progress of a server that accepts no connections yet, based on
 // the WAL segment being replayed. Before the first segment the server syncs all its files, which
 // can take longer than the replay; the result then keeps changing as long as the disk responds.
 func (p *Process) ReplayWork() *model.Work {
-	w := &model.Work{What: "is replaying WAL"}
+	w := &model.Work{What: Replaying}
 	if p == nil {
 		return w
 	}

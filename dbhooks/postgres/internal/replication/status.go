@@ -6,6 +6,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/model"
@@ -86,7 +87,7 @@ func (m *Manager) DescribeStandby(st datadir.State, in session.Info, out *model.
 	case in.IsReplaying():
 		// The final position is not known yet.
 		out.Reason, out.History, out.Position = "the standby is replaying WAL", "", 0
-		out.Work = cmp.Or(out.Work, &model.Work{What: "is replaying WAL", Done: model.Bytes(in.Replayed)})
+		out.Work = cmp.Or(out.Work, &model.Work{What: postmaster.Replaying, Done: model.Bytes(in.Replayed)})
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
 	case in.Paused && in.Target != "":

@@ -48,6 +48,8 @@ type Client struct {
 	Database string
 	password string // the one that the server accepted
 	prepared bool   // see PrepareInfo
+	// Checkpointer is when that process started. PrepareInfo sets it; a crash ends the session.
+	Checkpointer Instant
 }
 
 // SplitAddress returns the host and port of addr. For a Unix socket it returns the directory, and
@@ -65,11 +67,16 @@ func SplitAddress(addr, bind string) (host, port string, err error) {
 
 // tlsConfig returns the TLS configuration. It reads the files each time, so that a renewed
 // certificate takes effect at once.
-func (d *Dialer) tlsConfig(host string) (*tls.Config, error) {
+func (d *Dialer) tlsConfig(host, addr string) (*tls.Config, error) {
 	extra := d.cfg.Extra
-	cfg := &tls.Config{ServerName: cmp.Or(extra[option.TLSServerName], host), MinVersion: tls.VersionTLS12,
-		InsecureSkipVerify: extra[option.TLSCA] == ""}
-	if extra[option.TLSCA] != "" {
+	cfg := &tls.Config{ServerName: cmp.Or(extra[option.TLSServerName], host), MinVersion: tls.VersionTLS12}
+	// The agent must reach its own server to find out that the certificate is bad.
+	if trusted, _ := d.trustedFor(addr); trusted != "" && !d.isLocal(addr) {
+		cfg.ServerName, cfg.RootCAs = host, x509.NewCertPool()
+		cfg.RootCAs.AppendCertsFromPEM([]byte(trusted))
+	} else if extra[option.TLSCA] == "" {
+		cfg.InsecureSkipVerify = true
+	} else {
 		raw, err := os.ReadFile(extra[option.TLSCA])
 		if err != nil {
 			return nil, fmt.Errorf("database.tls_ca_file: %w", err)
@@ -78,7 +85,7 @@ func (d *Dialer) tlsConfig(host string) (*tls.Config, error) {
 		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
 			return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[option.TLSCA])
 		}
-		if managed := d.clusterTLS(); managed != nil { // the hosts give up tls_ca_file one at a time
+		if managed := d.clusterInfo().TLS; managed != nil { // the hosts give up tls_ca_file one at a time
 			cfg.RootCAs.AppendCertsFromPEM([]byte(strings.Join(managed.Trusted, "")))
 		}
 	}
@@ -181,3 +188,10 @@ func IsOutOfConnections(err error) bool { return HasCode(err, "53300") }
 // IsStartingOrStopping reports whether err means that the server is not accepting connections yet,
 // or any more.
 func IsStartingOrStopping(err error) bool { return HasCode(err, "57P03") }
+
+// IsUnverifiable reports whether err means that a server has answered, but without a certificate
+// that passes verification.
+func IsUnverifiable(err error) bool {
+	_, bad := errors.AsType[*tls.CertificateVerificationError](err)
+	return bad || err != nil && strings.Contains(err.Error(), "server refused TLS connection") // pgx has no type for it
+}

@@ -71,24 +71,34 @@ func (d *Dialer) ManagedTLS() *dbhooks.ManagedTLS {
 	if d.cfg.Extra[option.TLSCA] != "" {
 		return nil
 	}
-	return d.clusterTLS()
+	return d.clusterInfo().TLS
 }
 
-// clusterTLS returns nil unless Ferryman issues the certificates of the cluster.
-func (d *Dialer) clusterTLS() *dbhooks.ManagedTLS {
-	if d.cfg.Dir == "" {
-		return nil
+func (d *Dialer) clusterInfo() (cluster dbhooks.ClusterInfo) {
+	if d.cfg.Dir != "" {
+		cluster, _ = dbhooks.ReadClusterInfo(d.cfg.Dir) // writing the configuration reports the error
 	}
-	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // writing the configuration reports the error
-	return cluster.TLS
+	return cluster
 }
 
-// authoritiesOf returns a file with the CAs by which the member at address passes verification. It
-// returns "" if the member is not known to pass, because replication matters more.
+// trustedFor returns the CAs by which the server at address must pass verification, and a name for
+// their file. They are empty for a member that is not known to pass: replication matters more.
+func (d *Dialer) trustedFor(address string) (certificates, file string) {
+	cluster := d.clusterInfo()
+	switch {
+	case cluster.TLS != nil && slices.Contains(cluster.TLS.Verifiable, address):
+		return strings.Join(cluster.TLS.Trusted, ""), "ferryman-ca.pem"
+	case cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address):
+		return cluster.Standby.CA, "ferryman-source-ca.pem"
+	}
+	return "", ""
+}
+
+// authoritiesOf returns the path of a file with the result of trustedFor, or "".
 func (d *Dialer) authoritiesOf(address string) string {
-	managed, path := d.clusterTLS(), filepath.Join(d.cfg.Dir, "ferryman-ca.pem")
-	if managed == nil || !slices.Contains(managed.Verifiable, address) ||
-		fsutil.EnsureFile(path, []byte(strings.Join(managed.Trusted, ""))) != nil {
+	certificates, file := d.trustedFor(address)
+	path := filepath.Join(d.cfg.Dir, file)
+	if certificates == "" || fsutil.EnsureFile(path, []byte(certificates)) != nil {
 		return ""
 	}
 	return path

@@ -239,10 +239,9 @@ func (d *Dialer) connectionConfig(addr string) (*pgconn.Config, error) {
 	if filepath.IsAbs(host) {
 		return cfg, nil
 	}
-	if d.cfg.Extra[option.TLSCA] == "" { // sslmode=prefer
+	if cfg.TLSConfig, err = d.tlsConfig(host, addr); err == nil && cfg.TLSConfig.InsecureSkipVerify { // sslmode=prefer
 		cfg.Fallbacks = []*pgconn.FallbackConfig{{Host: host, Port: cfg.Port}}
 	}
-	cfg.TLSConfig, err = d.tlsConfig(host)
 	return cfg, err
 }
 

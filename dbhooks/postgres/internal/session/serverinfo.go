@@ -124,7 +124,8 @@ func (c *Client) PrepareInfo(ctx context.Context) error {
 	if c.prepared {
 		return nil
 	}
-	err := c.Query(ctx, "set lock_timeout = '150ms'; prepare look as "+infoQuery, nil)
+	err := c.Query(ctx, "set lock_timeout = '150ms'; prepare look as "+infoQuery+"; select coalesce(to_json(extract(epoch "+
+		"from max(backend_start))), 'null') from pg_stat_get_activity(null) where backend_type = 'checkpointer'", &c.Checkpointer)
 	c.prepared = err == nil
 	return err
 }

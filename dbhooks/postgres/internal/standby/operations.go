@@ -224,6 +224,6 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instanc
 	}
 	if in.IsReplaying() { // the final position is not known yet
 		out.History, out.Position = "", 0
-		out.Work = cmp.Or(out.Work, &model.Work{What: "is replaying WAL", Done: model.Bytes(in.Replayed)})
+		out.Work = cmp.Or(out.Work, &model.Work{What: postmaster.Replaying, Done: model.Bytes(in.Replayed)})
 	}
 }

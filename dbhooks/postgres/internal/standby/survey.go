@@ -118,7 +118,7 @@ func (s *remoteSurvey) chooseServer(all []remoteServer, own wal.Lineage) {
 			continue
 		case server.upgraded, session.IsStartingOrStopping(server.err):
 			s.running = server.address
-		case session.ServerError(server.err) != nil:
+		case session.ServerError(server.err) != nil, session.IsUnverifiable(server.err):
 			s.running, s.refusal = server.address, server.err
 		}
 		s.problems = append(s.problems, server.err.Error())

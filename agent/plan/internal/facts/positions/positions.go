@@ -83,6 +83,9 @@ func Contender(c *facts.Cluster, n upgrade.Node, in model.Instance) election.Nod
 	e.Synchronous = slices.Contains(c.State.Holders(), n.ID())
 	e.Stopped, e.Updating, e.Leader = !live, n.Carried, n.Leader
 	e.Unfit = e.Unfit || failsEveryProbe(c, svc.Address)
+	if ca := c.State.DatabaseCA; ca != nil && c.State.TLSPolicy().Managed {
+		e.Uncertified = ca.Nodes[n.ID()].Issuer == "" && len(ca.Verifiable()) > 0
+	}
 	if r := c.State.Rollout; r.Open() { // its promotion would rule out a rollback
 		part := r.Parts[model.PartDatabase]
 		e.WrongVersion = svc.Selected.Version == part.To.Target.Version && c.State.NoReturn(part)

@@ -212,7 +212,8 @@ func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 	return slices.ContainsFunc(e.c.Serving, func(n upgrade.Node) bool {
 		_, live := e.c.LiveInstance(n)
 		return live && !n.Primary && n.Settings.Promotable() && !e.hasAnswered(n.ID()) &&
-			(n.Settings.FailoverPriority > chosen.Priority || chosen.Unapplied || chosen.Unfit || chosen.WrongVersion)
+			(n.Settings.FailoverPriority > chosen.Priority || chosen.Unapplied || chosen.Unfit || chosen.WrongVersion ||
+				chosen.Uncertified)
 	})
 }
 

@@ -228,6 +228,7 @@ status:
   history: Timeline or replication ID. Positions are comparable only within one history.
   initialised: The data directory contains a database.
   lag: Replication lag as known to the instance.
+  crashed: When the server last began a crash recovery of its own, without having exited. A later time causes an event.
   lastError: Last fatal line in the log of a server that is down or cannot replicate.
   pid: Process ID of the server, if known.
   position: Replication position, such as an LSN or offset.
