@@ -79,7 +79,8 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		e.resetUpkeep(st.Marker)
 		return nil // the role change may still be in progress, and clients may be waiting
 	}
-	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data)) }()
+	steady := false
+	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data, steady)) }()
 	defer e.publishWarnings()
 	loginErr := e.dialer.TendLogin(ctx, st)
 	in, err := e.tendServer(ctx, st, p)
@@ -97,6 +98,8 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		}
 		err = errors.Join(err, e.archive.TendQueue(ctx, in, p))
 	}
+	// A survey is rare, and a good moment to look at everything.
+	steady = err == nil && in.System != "" && (!in.Replica || in.IsStreaming()) && !e.isSurveyDue()
 	if in.System != "" && e.isSurveyDue() {
 		var failed error
 		e.upkeep.differences, failed = e.survey(ctx, in)
@@ -160,8 +163,8 @@ func (e *Engine) resetUpkeep(role dbhooks.Marker) {
 }
 
 // tendRole is the part of Tend that needs no session.
-func (e *Engine) tendRole(ctx context.Context, st datadir.State, data string) error {
-	err := errors.Join(e.standby.Tend(ctx, st, data), e.server.RefreshFiles(ctx))
+func (e *Engine) tendRole(ctx context.Context, st datadir.State, data string, steady bool) error {
+	err := errors.Join(e.standby.Tend(ctx, st, data), e.server.RefreshFiles(ctx, steady))
 	if err != nil || st.From == "" && !st.FollowsRemote() {
 		return err
 	}

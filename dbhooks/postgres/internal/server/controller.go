@@ -1,6 +1,8 @@
 package server
 
 import (
+	"time"
+
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/archiving"
@@ -23,6 +25,10 @@ type Controller struct {
 	settings  *serverconf.Manager
 	access    *access.Manager
 	archive   *archiving.Manager
+
+	// Only RefreshFiles uses these, while it holds data.Operations.
+	generated     time.Time
+	generatedFrom configInputs
 }
 
 func New(

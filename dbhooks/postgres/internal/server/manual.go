@@ -8,8 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"syscall"
+	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -97,7 +99,7 @@ func (c *Controller) ClusterInfoChanged(ctx context.Context) error {
 		return err
 	}
 	if !cluster.Paused {
-		return c.RefreshFiles(ctx)
+		return c.RefreshFiles(ctx, false)
 	}
 	c.data.Operations.RLock() // waits for a RefreshFiles that began before the pause
 	defer c.data.Operations.RUnlock()
@@ -112,9 +114,21 @@ func (c *Controller) ClusterInfoChanged(ctx context.Context) error {
 	return c.allowManualStart(st, cluster, data)
 }
 
+// regenerateEvery is how often the configuration of a steady server is generated although its main
+// inputs are the same. Doing that each second would be a seventh of an idle agent's CPU time.
+const regenerateEvery = 10 * time.Second
+
+// configInputs are what the generated configuration mainly depends on, and its text.
+type configInputs struct {
+	state      datadir.State
+	cluster    dbhooks.ClusterInfo
+	postmaster int
+	text       []byte
+}
+
 // RefreshFiles updates the generated files of a member and undoes what an interrupted operation
-// has left. It does nothing while an operation runs.
-func (c *Controller) RefreshFiles(ctx context.Context) error {
+// has left. It does nothing while an operation runs. steady means that the server is in service.
+func (c *Controller) RefreshFiles(ctx context.Context, steady bool) error {
 	if !c.data.Operations.TryLock() {
 		return nil
 	}
@@ -148,9 +162,16 @@ func (c *Controller) RefreshFiles(ctx context.Context) error {
 	c.settings.AllowFetch()
 	path := filepath.Join(c.cfg.Dir, conf.GeneratedName)
 	before, _ := os.ReadFile(path) // a missing file counts as a change
-	err = errors.Join(err, serverconf.ResumeDelay(p, data), c.settings.WriteConfig(ctx, st, data))
+	err = errors.Join(err, serverconf.ResumeDelay(p, data))
+	inputs := configInputs{st, cluster, p.Pid, before}
+	if steady && time.Since(c.generated) < regenerateEvery && reflect.DeepEqual(inputs, c.generatedFrom) {
+		return err
+	}
+	err = errors.Join(err, c.settings.WriteConfig(ctx, st, data))
 	if after, _ := os.ReadFile(path); !bytes.Equal(before, after) {
 		err = errors.Join(err, c.settings.SignalReload(st, p))
+	} else if err == nil && c.settings.RenewalError() == nil {
+		c.generated, c.generatedFrom = time.Now(), inputs
 	}
 	return err
 }
