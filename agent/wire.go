@@ -45,7 +45,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	n.secrets = n.newSecretsKeeper()
 	n.heartbeat = &heartbeat.Keeper{
 		Node: cfg.Node.Name, State: g.State, Changed: g.Store.Changed, SecretsDir: cfg.Backups.SecretsDir,
-		Trusts: n.trust.Trusts, Request: controlAPI{n}.Request, Log: log,
+		Trusts: n.trust.Trusts, Request: controlAPI{n}.Request, Log: log, ProblemChanged: n.statusChanged,
 	}
 	for _, s := range n.services {
 		if s.Backups != nil {

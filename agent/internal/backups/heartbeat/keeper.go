@@ -3,12 +3,14 @@
 package heartbeat
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman/dbhooks"
@@ -42,12 +44,40 @@ type Keeper struct {
 	Trusts  func(model.State) bool
 	Request func(context.Context, model.Request) error
 	Log     *slog.Logger
+	// ProblemChanged is called when Problem changes.
+	ProblemChanged func()
+
+	problems [2]atomic.Value // a string for each repository
 
 	// reportedMissing holds the repositories for which this node found no owner record and asked
 	// the leader to check. It asks only once, because the fault may be limited to this host.
 	reportedMissing sync.Map
 
 	firstSeen sync.Map // the first heartbeat that CheckTakeOver read, by repository and owner
+}
+
+// errNotMounted is the end of the error for a repository that only this host finds empty.
+var errNotMounted = errors.New("this host can neither restore from it nor archive to it; mount the storage that the other hosts use")
+
+// Problem returns why this host does not see a repository that the cluster uses, or "".
+func (k *Keeper) Problem() string {
+	first, _ := k.problems[0].Load().(string)
+	second, _ := k.problems[1].Load().(string)
+	return cmp.Or(first, second)
+}
+
+// noteResult updates Problem with the result of renewing a repository's heartbeat.
+func (k *Keeper) noteResult(second bool, err error) {
+	before, slot, problem := k.Problem(), &k.problems[0], ""
+	if second {
+		slot = &k.problems[1]
+	}
+	if errors.Is(err, errNotMounted) {
+		problem = err.Error()
+	}
+	if slot.Store(problem); k.Problem() != before {
+		k.ProblemChanged()
+	}
 }
 
 // Run renews the heartbeats until ctx is done. One repository's hung storage does not delay the
@@ -79,8 +109,11 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 						"repository", b.Repository, "error", err)
 				}
 				failing = err != nil
+				k.noteResult(second, err)
 			case <-ctx.Done():
 			}
+		} else if b == nil {
+			k.noteResult(second, nil)
 		}
 		delay := time.Until(due)
 		if delay <= 0 {
@@ -119,7 +152,7 @@ func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) e
 	reason := "the backup repository now belongs to cluster " + t.Cluster
 	if t.Cluster == "" {
 		if _, reported := k.reportedMissing.LoadOrStore(b.Repository, true); reported {
-			return fmt.Errorf("this host finds no owner record in %s; check that its storage is mounted", b.Repository)
+			return fmt.Errorf("backup repository %s has no owner record here, so %w", b.Repository, errNotMounted)
 		}
 		reason = "node " + k.Node + " finds no owner record in the backup repository"
 	}

@@ -143,8 +143,14 @@ func TestMissingOwnerRecordTriggersOneRepositoryCheck(t *testing.T) {
 	s.beat()
 	s.state.Backups.Prepare.Step = 1
 	s.beat()
-	if err := s.renew(t.Context(), s.state, s.state.BackupSet(false)); err == nil || s.requests != 1 {
-		t.Errorf("got %d requests and %v, want one request and then an error", s.requests, err)
+	s.ProblemChanged = func() {}
+	s.noteResult(false, s.renew(t.Context(), s.state, s.state.BackupSet(false)))
+	if s.Problem() == "" || s.requests != 1 {
+		t.Errorf("got %d requests and the problem %q, want one request and then a problem", s.requests, s.Problem())
+	}
+	s.own()
+	if s.noteResult(false, s.renew(t.Context(), s.state, s.state.BackupSet(false))); s.Problem() != "" {
+		t.Errorf("with an owner record: got the problem %q", s.Problem())
 	}
 }
 

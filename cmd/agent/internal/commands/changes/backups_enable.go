@@ -85,7 +85,8 @@ func (b *backupsEnabler) enable() error {
 	}
 	old := accepted.Document.Backups
 	if old != nil && (old.Repository.String() != b.repository.String() || old.Repository.Secrets != "" || old.Repository.Unencrypted) {
-		return fmt.Errorf("%w: the cluster already has backups, in %s; change them with `ferryman desired edit`",
+		return fmt.Errorf("%w: the cluster already has backups, in %s; change them with `ferryman desired edit`, "+
+			"or start again after `ferryman desired set --unset backups`",
 			model.ErrConflict, old.Repository)
 	}
 	cfg, err := cli.LoadConfig(b.ConfigFile)
@@ -101,6 +102,7 @@ func (b *backupsEnabler) enable() error {
 		if err != nil {
 			return err
 		}
+		cli.Say(b.cmd, "the database hosts have the backups' secrets now")
 	} else {
 		cli.Say(b.cmd, "backups are configured already, so the hosts keep their secrets")
 	}

@@ -91,9 +91,6 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	if len(steps)+len(p.Blockers)+len(p.Unchecked) == 0 {
 		p.Unchecked = []string{"no preflight check was made, because no database needs or can answer one now"}
 	}
-	if to.Parameters[model.ParameterArchive] != "" && from.Target.Parameters[model.ParameterArchive] == "" {
-		p.Unchecked = append(p.Unchecked, "the nodes will test the backup repository when the rollout begins")
-	}
 }
 
 // ask runs one of the rollout's preflight steps. A node that has not downloaded the new release
@@ -231,13 +228,13 @@ func assumeStaged(s model.State, v model.View, st model.Step, now time.Time) mod
 	return s
 }
 
-// changedRepositories returns the new settings of the repositories to which the cluster writes.
-// Such a change needs no rollout, and so has no preflight step.
+// changedRepositories returns the new or changed repositories to which the cluster writes. The
+// preflight steps do not cover them: the nodes know only the published ones.
 func changedRepositories(before, after model.State) (changed []model.Repository) {
 	for _, set := range after.BackupSets() {
 		old := before.BackupSet(set.Second)
-		if old != nil && set.Writable && !set.TakeOver && !after.AwaitsBootstrap() &&
-			!reflect.DeepEqual(old.Policy.Repository, set.Policy.Repository) {
+		if set.Writable && !set.TakeOver && !after.AwaitsBootstrap() &&
+			(old == nil && before.BackupEpoch() > 0 || old != nil && !reflect.DeepEqual(old.Policy.Repository, set.Policy.Repository)) {
 			changed = append(changed, set.Policy.Repository)
 		}
 	}
