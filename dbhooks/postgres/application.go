@@ -55,6 +55,7 @@ func accessRules(text string) (rules []string) {
 type application struct {
 	Role       bool
 	Privileged bool
+	CanLogIn   bool
 	Owner      string // of the database
 }
 
@@ -65,8 +66,8 @@ func findApplication(ctx context.Context, c *session.Client, name string) (found
 		return found, fmt.Errorf("%w: the name %s is reserved; choose another", model.ErrRefused, name)
 	}
 	err = c.Query(ctx, `select json_build_object('role', r.oid is not null, 'privileged', rolsuper or rolreplication,
-		'owner', pg_get_userbyid(datdba)) from (select `+session.Literal(name)+`::name n) wanted
-		left join pg_roles r on rolname = n left join pg_database on datname = n`, &found)
+		'canLogIn', rolcanlogin and rolpassword like 'SCRAM-%', 'owner', pg_get_userbyid(datdba)) from (select `+session.Literal(name)+`::name n) wanted
+		left join pg_authid r on rolname = n left join pg_database on datname = n`, &found)
 	switch {
 	case err != nil:
 	case found.Privileged:
@@ -78,10 +79,13 @@ func findApplication(ctx context.Context, c *session.Client, name string) (found
 }
 
 // CheckApplication implements engine.Applications.
-func (e *Engine) CheckApplication(ctx context.Context, primary, name string) (exists bool, err error) {
+func (e *Engine) CheckApplication(ctx context.Context, primary, name string, reset bool) (exists bool, err error) {
 	err = e.withMember(ctx, primary, func(c *session.Client) error {
 		found, err := findApplication(ctx, c, name)
-		exists = found.Role
+		if exists = found.Role; err == nil && exists && !found.CanLogIn && !reset {
+			return fmt.Errorf("%w: the role %s exists, but lacks LOGIN or a SCRAM password; --new-password gives it both",
+				model.ErrRefused, name)
+		}
 		return err
 	})
 	return exists, err

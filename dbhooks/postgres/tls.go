@@ -39,23 +39,23 @@ func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info
 	if host, _, _ := net.SplitHostPort(e.cfg.Address); certificate != nil && cluster.TLS != nil {
 		status.Issuer = dbca.Issuer(certificate, host, cluster.TLS.Trusted, time.Now())
 	}
-	e.upkeep.tlsInputs, e.upkeep.tlsWarnings = inputs, e.tlsWarnings(cluster.TLS, status)
+	e.upkeep.tlsInputs, e.upkeep.tlsWarnings = inputs, e.tlsWarnings(cluster, status)
 	e.tls.Store(&status)
 	return nil
 }
 
-// tlsWarnings explains why database.tls.managed has no effect on this server.
-func (e *Engine) tlsWarnings(managed *dbhooks.ManagedTLS, status model.TLSStatus) []string {
+// tlsWarnings explains which of the TLS settings have no effect on this server.
+func (e *Engine) tlsWarnings(cluster dbhooks.ClusterInfo, status model.TLSStatus) []string {
 	switch err := e.settings.RenewalError(); {
-	case managed == nil, errors.Is(err, dbca.ErrNoKey): // the agent reports why
-	case e.cfg.Extra[option.TLSCA] != "":
-		return []string{"database.tls.managed has no effect on this node, because its agent has " +
-			"database.tls_ca_file; remove one of the two"}
+	case cluster.TLS == nil, errors.Is(err, dbca.ErrNoKey): // the agent reports why
 	case err != nil:
 		return []string{fmt.Sprintf("the server's certificate cannot be issued: %v; fix that, or remove database.tls", err)}
 	case status.Issuer == "" && dbca.ReadServer(e.cfg.Dir) != nil:
 		return []string{"the server does not present the certificate that Ferryman has issued; reset the ssl settings " +
 			"of ALTER SYSTEM or, if it was started without Ferryman, run `ferryman restart NODE` for this node"}
+	case e.cfg.Extra[option.TLSCA] != "" && cluster.Standby == nil:
+		return []string{"database.tls_ca_file has no effect with database.tls.managed; remove it from the " +
+			"agent's configuration"}
 	}
 	return nil
 }

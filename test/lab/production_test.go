@@ -55,6 +55,7 @@ func TestProductionGuide(t *testing.T) {
 	s.run(t, "n1", "install -d -o postgres /shared/backups")
 	s.quickStart(t, create[1], func(host string) string { return strings.Replace(create[2], "--zone b", "--zone "+host, 1) })
 	s.run(t, "n2", quickRollouts)
+	s.mustFail(t, "n2", "ferryman backups enable /shared/backups/missing", "does not exist") // and publishes nothing
 	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
 	s.awaitCleanReview(t)
 	s.awaitOutputOnAll(t, localPsql+"'show shared_buffers'", "512MB")
@@ -73,7 +74,7 @@ func TestProductionGuide(t *testing.T) {
 	runScenarios(t,
 		scenario{"repeated commands", s.repeatCommands}, scenario{"HAProxy", s.connectThroughHAProxy},
 		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
-		scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
+		scenario{"other certificates and back", s.changeIssuer}, scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
 }
 
 // trust gives the client a CA file.
@@ -164,6 +165,8 @@ func (s *productionTest) repeatCommands(t *testing.T) {
 		t.Errorf("the desired state has changed from %+v to %+v", before, after)
 	}
 	s.mustFail(t, "n1", "ferryman app create ferryman", "superuser")
+	s.run(t, harness.PrimaryHost(s.currentReport(t)), localPsql+"'create role readers'")
+	s.mustFail(t, "n1", "ferryman app create readers", "lacks LOGIN")
 	s.checkWrites(t, false)
 }
 
@@ -191,6 +194,35 @@ func (s *productionTest) renew(t *testing.T) {
 	s.runBlock(t, "n2", strings.Join(guideBlocks(t, "postgresql/tls.md", "Certificates from Ferryman"), "\n"))
 	s.awaitOutputOnAll(t, "openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | "+
 		"openssl x509 -noout -ext subjectAltName | grep -c db.example.com", "1")
+	s.checkWrites(t, false)
+}
+
+// changeIssuer moves to the operator's own CA and back, and no client may notice.
+func (s *productionTest) changeIssuer(t *testing.T) {
+	const request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 "
+	steps, managed := guideBlocks(t, "postgresql/tls.md", "Your own certificates"), s.ferryman(t, "n1", "certs database-ca")
+	s.trust(t, managed+"\n"+s.run(t, "n1", request+"-subj /CN=own -keyout /shared/own.key -out /shared/own.pem 2>/dev/null; cat /shared/own.pem"))
+	for _, host := range labHosts {
+		s.run(t, host, "install -d /etc/ssl/db; cd /etc/ssl/db; "+request+"-CA /shared/own.pem -CAkey /shared/own.key -subj /CN=db "+
+			"-addext subjectAltName=DNS:$(hostname) -keyout server.key -out server.crt; chown postgres server.key")
+	}
+	s.runBlock(t, "n2", steps[0])
+	const ownCA = "/etc/ferryman/agent.d/zz-ca.yaml"
+	restartAgents := func(script string) {
+		for _, host := range labHosts {
+			s.run(t, host, script+"; systemctl restart ferryman")
+			s.awaitHealthy(t)
+		}
+	}
+	restartAgents("echo 'database: {tls_ca_file: /shared/own.pem}' >" + ownCA)
+	s.awaitOutputOnAll(t, localPsql+"'show ssl_cert_file'", "/etc/ssl/db/server.crt")
+	s.runBlock(t, "n2", steps[1])
+	s.awaitOutputOnAll(t, localPsql+`"select current_setting('ssl_cert_file') ~ 'ferryman-server'"`, "t")
+	s.run(t, harness.PrimaryHost(s.currentReport(t)), localPsql+"'select pg_terminate_backend(pid) from pg_stat_replication'")
+	s.checkWrites(t, false)
+	restartAgents("rm " + ownCA)
+	s.trust(t, managed)
+	s.awaitCleanReview(t)
 	s.checkWrites(t, false)
 }
 

@@ -437,12 +437,12 @@ var folders = []struct {
 		"dbhooks", "internal/engines/builtin", "internal/engines/engine", "internal/wait", "model",
 	}},
 	{cmd + "support/release", []string{"model"}},
-	{cmd + "support/review", []string{"internal/engines/builtin", "internal/text/render", "model"}},
+	{cmd + "support/clients", []string{"model"}},
+	{cmd + "support/review", []string{cmd + "support/clients", "internal/engines/builtin", "internal/text/render", "model"}},
 	{cmd + "support/switchover", []string{
 		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
 		"model", "upgrade",
 	}},
-	{cmd + "support/clients", []string{"model"}},
 	{cmd + "support/turn", []string{"agent/installer", "agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
 	{cmd + "support/view", []string{
 		"agent/rpc", "agent/source", cmd + "cli", "internal/fleet", "internal/text/redact",

@@ -52,7 +52,8 @@ func ChangeCA(tx *txn.Tx, m model.Member, r model.Request) error {
 		}
 		// A replica that does not know the next CA would reject its primary.
 		if late := databaseNodes(tx, func(id model.NodeID) bool { return ca.Nodes[id].Holds != next }); late != "" {
-			return txn.Refuse("the new CA has not reached %s; wait a few seconds, or see `ferryman status`", late)
+			return txn.Refuse("the new CA has not reached %s; wait a few seconds or, if that host is dead, "+
+				"remove it with `ferryman leave`", late)
 		}
 		ca.Previous, ca.Current, ca.Next, ca.Rotating = ca.Current, ca.Next, "", false
 	}

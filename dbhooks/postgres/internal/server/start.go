@@ -153,6 +153,9 @@ func (c *Controller) prepareRole(
 	if p, _ := postmaster.Find(data); err == nil && p == nil && !st.Primary {
 		err = fsutil.RemoveFiles(data, control.RecoverySignal)
 	}
+	if !waits && !st.IsPlaceholder(data) {
+		c.settings.AwaitCAKey(ctx)
+	}
 	if err == nil {
 		err = c.settings.WriteConfig(ctx, st, data)
 	}

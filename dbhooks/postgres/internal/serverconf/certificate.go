@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
+	"strings"
 	"time"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/internal/dbca"
 )
@@ -25,6 +28,9 @@ func (m *Manager) RenewalError() error { return m.renewal.Load().err }
 // from starting: it uses the certificate that it has, or the host's own settings.
 func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	managed, now := m.dialer.ManagedTLS(), time.Now()
+	if info, err := os.Stat(dbca.ServerFile(m.cfg.Dir)); err == nil && info.Mode().Perm() != 0o600 {
+		_ = os.Chmod(dbca.ServerFile(m.cfg.Dir), 0o600) // the server would refuse it, and say why
+	}
 	if managed == nil {
 		m.renewal.Store(renewalFailure{})
 		return
@@ -49,6 +55,21 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 		}
 	}
 	m.renewal.Store(failure)
+}
+
+// AwaitCAKey gives the agent a moment to fetch the key for a first certificate. libpq does not try
+// the next host after a server has failed verification.
+func (m *Manager) AwaitCAKey(ctx context.Context) {
+	managed := m.dialer.ManagedTLS()
+	if managed == nil || len(managed.Verifiable) == 0 || dbca.ReadServer(m.cfg.Dir) != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	_ = dbhooks.Poll(ctx, func(context.Context) (bool, string, error) { // replication matters more
+		_, err := dbca.Authority(managed.Signer).ReadKey(m.cfg.Dir)
+		return err == nil, "", nil
+	})
 }
 
 // checkTLSWouldLoad returns an error if ssl = on could keep the server from starting: it was built
@@ -77,10 +98,15 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err erro
 }
 
 // certificateSettings returns the settings for a certificate that Ferryman has issued, if any, and
-// a comment that changes with it.
-func (m *Manager) certificateSettings() (all []conf.Setting, comment string) {
-	if m.dialer.ManagedTLS() == nil {
-		return nil, ""
+// a comment that changes with it. Without database.tls.managed, the certificate stays until the
+// parameters replace it, because clients may verify it.
+func (m *Manager) certificateSettings(parameters map[string]string) (all []conf.Setting, comment string) {
+	for name, value := range parameters {
+		name = strings.ToLower(name)
+		replaces := name == "ssl_cert_file" || name == "ssl_key_file" || name == "ssl" && !conf.IsTrue(value)
+		if replaces && m.dialer.ManagedTLS() == nil {
+			return nil, ""
+		}
 	}
 	certificate, path := dbca.ReadServer(m.cfg.Dir), dbca.ServerFile(m.cfg.Dir)
 	if certificate == nil {

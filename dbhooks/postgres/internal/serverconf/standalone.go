@@ -90,7 +90,7 @@ func (m *Manager) PlanStandalone(
 		return err
 	}
 	fixed = slices.DeleteFunc(fixed, func(f conf.Setting) bool { return f.Name == conf.RestoreSetting })
-	if tls, _ := m.certificateSettings(); tls != nil && s.running["ssl_cert_file"] == dbca.ServerFile(m.cfg.Dir) {
+	if tls, _ := m.certificateSettings(s.parameters); tls != nil && s.running["ssl_cert_file"] == dbca.ServerFile(m.cfg.Dir) {
 		fixed = append(fixed, tls...)
 		p.Do("renew the server's certificate until its CA expires", func(ctx context.Context) error {
 			m.renewCertificate(ctx, dbca.LongestLife)

@@ -74,7 +74,7 @@ func (d *Dialer) tlsConfig(host, addr string) (*tls.Config, error) {
 	if trusted, _ := d.trustedFor(addr); trusted != "" && !d.isLocal(addr) {
 		cfg.ServerName, cfg.RootCAs = host, x509.NewCertPool()
 		cfg.RootCAs.AppendCertsFromPEM([]byte(trusted))
-	} else if extra[option.TLSCA] == "" {
+	} else if !d.usesOwnCA(addr) {
 		cfg.InsecureSkipVerify = true
 	} else {
 		raw, err := os.ReadFile(extra[option.TLSCA])
@@ -84,9 +84,6 @@ func (d *Dialer) tlsConfig(host, addr string) (*tls.Config, error) {
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
 			return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[option.TLSCA])
-		}
-		if managed := d.clusterInfo().TLS; managed != nil { // the hosts give up tls_ca_file one at a time
-			cfg.RootCAs.AppendCertsFromPEM([]byte(strings.Join(managed.Trusted, "")))
 		}
 	}
 	if extra[option.TLSCert] != "" {

@@ -52,9 +52,9 @@ func (d *Dialer) tlsOptions(address string) []conf.Setting {
 	extra := d.cfg.Extra
 	all := []conf.Setting{conf.Set("sslmode", "prefer")}
 	switch path := d.authoritiesOf(address); {
-	case path != "": // despite tls_ca_file, which the hosts give up one at a time
+	case path != "":
 		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", path)}
-	case extra[option.TLSCA] == "":
+	case !d.usesOwnCA(address):
 	case extra[option.TLSServerName] != "": // libpq can verify only the host's own name
 		all = []conf.Setting{conf.Set("sslmode", "verify-ca"), conf.Set("sslrootcert", extra[option.TLSCA])}
 	default:
@@ -67,11 +67,16 @@ func (d *Dialer) tlsOptions(address string) []conf.Setting {
 }
 
 // ManagedTLS returns nil unless Ferryman issues this server's certificate.
-func (d *Dialer) ManagedTLS() *dbhooks.ManagedTLS {
-	if d.cfg.Extra[option.TLSCA] != "" {
-		return nil
+func (d *Dialer) ManagedTLS() *dbhooks.ManagedTLS { return d.clusterInfo().TLS }
+
+// usesOwnCA reports whether database.tls_ca_file applies to the server at address. It does not to
+// a member whose certificate Ferryman may replace at any moment.
+func (d *Dialer) usesOwnCA(address string) bool {
+	if d.cfg.Extra[option.TLSCA] == "" {
+		return false
 	}
-	return d.clusterInfo().TLS
+	cluster := d.clusterInfo()
+	return cluster.TLS == nil || cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address)
 }
 
 func (d *Dialer) clusterInfo() (cluster dbhooks.ClusterInfo) {

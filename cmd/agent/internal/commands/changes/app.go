@@ -42,10 +42,11 @@ func appCreateCommand() *cobra.Command {
 		Long: `Create a role and a database with this name, admit the role to that database, and print a
 connection string that follows the primary. Run it as root on any database host.
 
-The rule goes first in database.access, or last if the role exists. If the desired state has no
-rules yet, those of the hosts' own pg_hba.conf are copied there, so that none is lost.
+The rule goes first in database.access or, if the role exists, last but for any final reject rules.
+If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied there, so that
+none is lost. The command returns when every node has the rule; the primary gets it last.
 
-It is safe to repeat, for example with another --network. The password is printed only once.`,
+It is safe to repeat, for example with another --network, but prints the password only once.`,
 		Example: `ferryman app create shop --network 10.1.0.0/16`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if a.name = args[0]; !applicationName.MatchString(a.name) {
@@ -72,13 +73,13 @@ func (a *appCreator) create() error {
 	if err != nil {
 		return err
 	}
-	if s := a.before.State; s.TLSPolicy().Managed && !slices.Contains(s.DatabaseCA.Verifiable(), primary) {
-		return fmt.Errorf("%w: the primary does not present Ferryman's certificate yet, so the application could not "+
-			"verify it; wait a few seconds, or see `ferryman status`", model.ErrRefused)
+	if nodes := clients.Uncertified(a.before.State); len(nodes) > 0 {
+		return fmt.Errorf("%w: the database on %s does not present Ferryman's certificate yet, so the application "+
+			"could not verify it; wait a few seconds, or see `ferryman status`", model.ErrRefused, strings.Join(nodes, ", "))
 	}
 	var exists bool
 	if err := a.Within(a.cmd, func(ctx context.Context) (err error) {
-		exists, err = a.db.CheckApplication(ctx, primary, a.name)
+		exists, err = a.db.CheckApplication(ctx, primary, a.name, a.reset)
 		return err
 	}); err != nil {
 		return err
@@ -86,14 +87,7 @@ func (a *appCreator) create() error {
 	if admitted, err := a.admit(exists); err != nil || !admitted {
 		return err
 	}
-	r, err := a.Report(a.cmd, a.client) // the rollout may have taken a while
-	if err != nil {
-		return err
-	}
-	password, isSet := rand.Text(), false
-	if primary, err = clients.Primary(r); err != nil {
-		return err
-	}
+	r, password, isSet := a.before, rand.Text(), false
 	// CREATE DATABASE can take long, and is not worth interrupting.
 	if isSet, err = a.db.CreateApplication(a.cmd.Context(), primary, a.name, password, a.reset); err != nil {
 		return fmt.Errorf("%w; fix that, and repeat the command with --new-password", err)
@@ -104,8 +98,11 @@ func (a *appCreator) create() error {
 	if r.State.TLSPolicy().Managed {
 		cli.Say(a.cmd, "the application also needs the file that sslrootcert names; `ferryman certs database-ca` prints it")
 	}
-	_, err = fmt.Fprintln(a.cmd.OutOrStdout(), clients.ConnectionString(r, a.name, password))
-	return err
+	if _, err = fmt.Fprintln(a.cmd.OutOrStdout(), clients.ConnectionString(r, a.name, password)); err != nil || a.out != "" {
+		return err
+	}
+	// This comes last, because a rollout can wait for a host, or be superseded.
+	return a.withOutputAsMessages(a.followRollout)
 }
 
 func (a *appCreator) openEngine() error {
@@ -146,19 +143,27 @@ func (a *appCreator) admit(exists bool) (admitted bool, err error) {
 			return false, err
 		}
 	}
-	// No rule should hide those of a new role, and they must not hide those of an existing one.
-	all := slices.Concat(added, rules)
-	if exists {
-		all = slices.Concat(rules, added)
-	}
-	list, err := json.Marshal(all)
+	list, err := json.Marshal(insertRules(rules, added, exists))
 	if err == nil {
-		err = a.assignAndFollow(edit.Assignment{Key: "database.access", Value: string(list)})
+		err = a.withOutputAsMessages(func() error { return a.assign([]edit.Assignment{{Key: "database.access", Value: string(list)}}) })
 	}
 	if err == nil && a.out != "" {
 		cli.Say(a.cmd, "then repeat this command to create the role and the database")
 	}
 	return a.out == "", err
+}
+
+// rejectsEveryone matches a rule that rejects all roles.
+var rejectsEveryone = regexp.MustCompile(`^\s*\S+\s+\S+\s+all\s(.*\s)?reject\s*(#.*)?$`)
+
+// insertRules adds a role's rules. No rule should hide those of a new role. Those of an existing
+// one must not hide its earlier rules, so they only precede a closing list of rejections.
+func insertRules(rules, added []string, exists bool) []string {
+	i := len(rules)
+	for i > 0 && (!exists || rejectsEveryone.MatchString(rules[i-1])) {
+		i--
+	}
+	return slices.Concat(rules[:i], added, rules[i:])
 }
 
 // rulesOfHosts returns the rules of the hosts' own files, which must agree.

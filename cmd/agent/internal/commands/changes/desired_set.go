@@ -103,13 +103,20 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 // assignAndFollow publishes the changes and follows their rollout. It prints only messages, because
 // its callers have results of their own.
 func (e *desiredEditor) assignAndFollow(changes ...edit.Assignment) error {
+	return e.withOutputAsMessages(func() error {
+		if err := e.assign(changes); err != nil || e.out != "" {
+			return err
+		}
+		return e.followRollout()
+	})
+}
+
+// withOutputAsMessages calls f with the command's output going to standard error.
+func (e *desiredEditor) withOutputAsMessages(f func() error) error {
 	out := e.cmd.OutOrStdout()
 	e.cmd.SetOut(e.cmd.ErrOrStderr())
 	defer e.cmd.SetOut(out)
-	if err := e.assign(changes); err != nil || e.out != "" {
-		return err
-	}
-	return e.followRollout()
+	return f()
 }
 
 // followShutdown follows the stop or the start of the cluster, if the published desired state

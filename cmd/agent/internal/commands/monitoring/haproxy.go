@@ -52,7 +52,7 @@ next. Every database host needs database.health_listen, with the same port.`,
 			})
 		}}
 	k.AddFlags(c)
-	c.Flags().StringVar(&h.Bind, "bind", "127.0.0.1", "`address` on which HAProxy listens")
+	c.Flags().StringVar(&h.Bind, "bind", "127.0.0.1", "`address` on which HAProxy listens; for TLS, add its name to database.tls.names")
 	c.Flags().Uint16Var(&h.Port, "port", 5000, "port for the primary; the replicas get the next")
 	c.Flags().Uint16Var(&h.CheckPort, "check-port", 0, "port of the health checks (default: that of database.health_listen)")
 	return c

@@ -54,3 +54,15 @@ func ConnectionString(r model.Report, name, password string) string {
 	}
 	return fmt.Sprintf("postgresql://%s@%s/%s?%s", user, strings.Join(Addresses(r.State), ","), url.PathEscape(name), options)
 }
+
+// Uncertified returns the sorted names of the database nodes that lack a managed certificate.
+func Uncertified(s model.State) (names []string) {
+	verifiable := s.DatabaseCA.Verifiable()
+	for _, m := range s.Members {
+		if s.TLSPolicy().Managed && len(m.Services) > 0 && !m.Lost && !slices.Contains(verifiable, m.Services[0].Address) {
+			names = append(names, m.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

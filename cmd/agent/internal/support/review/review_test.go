@@ -81,6 +81,28 @@ func TestReviewIncludesProblemsReportedByNodes(t *testing.T) {
 	}
 }
 
+func TestManagedCertificates(t *testing.T) {
+	r, issuer := cluster("a", "b", "c"), model.Fingerprint("ca")
+	r.State.Accepted.Document.Database.TLS.Managed = true
+	r.State.DatabaseCA = &model.DatabaseCA{Current: "ca", Nodes: map[model.NodeID]model.CertifiedNode{}}
+	for id, m := range r.State.Members {
+		m.Services = []model.Service{{Address: m.Name + ":5432"}}
+		r.State.Members[id], r.State.DatabaseCA.Nodes[id] = m, model.CertifiedNode{Issuer: issuer, Address: m.Name + ":5432"}
+	}
+	for _, tt := range []struct {
+		n1   model.CertifiedNode
+		want string
+	}{
+		{model.CertifiedNode{Issuer: issuer, Address: "n1:5432"}, "no host has the database CA's key"},
+		{model.CertifiedNode{Holds: issuer}, "n1 does not present Ferryman's certificate"},
+	} {
+		r.State.DatabaseCA.Nodes["n1"] = tt.n1
+		if found := Cluster(r); strings.Count(topics(found), "tls") != 1 || !strings.Contains(fmt.Sprint(found), tt.want) {
+			t.Errorf("got %+v, want one finding about TLS: %s", found, tt.want)
+		}
+	}
+}
+
 func TestUnprovenBackups(t *testing.T) {
 	r := cluster("a", "b", "c")
 	r.State.Accepted.Document.Backups = &model.BackupPolicy{}

@@ -1,8 +1,12 @@
 package review
 
 import (
+	"slices"
 	"strings"
 	"time"
+
+	"ferryman/cmd/agent/internal/support/clients"
+	"ferryman/model"
 )
 
 // certificateWarning is how long before its expiry a certificate is a risk.
@@ -12,7 +16,7 @@ func (r *reviewer) reviewTLS() {
 	remedy, renew := "turn on database.tls.managed, as docs/postgresql/tls.md describes", "replace it, and reload the database"
 	switch {
 	case r.State.Standby != nil:
-		remedy = "give both clusters your own certificates from one CA, as docs/postgresql/tls.md describes"
+		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"
 	case r.doc.Database.TLS.Managed:
 		remedy, renew = "see `ferryman status`", "see `ferryman status`, or run `ferryman certs database-ca --rotate`"
 	}
@@ -38,7 +42,20 @@ func (r *reviewer) reviewTLS() {
 	} else if len(unverified) > 0 {
 		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
 	}
-	if ca := r.State.DatabaseCA; ca != nil && ca.Rotating && r.doc.Database.TLS.Managed {
+	if ca := r.State.DatabaseCA; ca != nil && r.doc.Database.TLS.Managed {
+		r.reviewCA(ca)
+	}
+}
+
+func (r *reviewer) reviewCA(ca *model.DatabaseCA) {
+	if nodes := clients.Uncertified(r.State); len(nodes) > 0 {
+		r.add("tls", "see `ferryman status`", "the database on %s does not present Ferryman's certificate, so a "+
+			"verifying client that tries it fails, and may not try the next host", strings.Join(nodes, ", "))
+	}
+	if !slices.ContainsFunc(r.members(), func(m model.Member) bool { return ca.Nodes[m.ID].Holds != "" }) {
+		r.add("tls", "run `ferryman certs database-ca --rotate`", "no host has the database CA's key, so no certificate can be issued")
+	}
+	if ca.Rotating {
 		r.add("tls", "give clients the new file, then run `ferryman certs database-ca --confirm`", "a rotation of the database CA is unfinished")
 	}
 }
