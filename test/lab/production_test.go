@@ -208,11 +208,13 @@ func (s *productionTest) changeIssuer(t *testing.T) {
 	}
 	s.runBlock(t, "n2", steps[0])
 	const ownCA = "/etc/ferryman/agent.d/zz-ca.yaml"
+	restarts := 0
 	restartAgents := func(script string) {
 		for _, host := range labHosts {
-			s.run(t, host, script+"; systemctl restart ferryman")
-			s.awaitHealthy(t)
+			s.run(t, host, script)
 		}
+		restarts++
+		s.ferryman(t, "n2", fmt.Sprintf("desired set agent.restartGeneration=%d --wait", restarts))
 	}
 	restartAgents("echo 'database: {tls_ca_file: /shared/own.pem}' >" + ownCA)
 	s.awaitOutputOnAll(t, localPsql+"'show ssl_cert_file'", "/etc/ssl/db/server.crt")
