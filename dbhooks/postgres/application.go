@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/engines/engine"
@@ -15,12 +16,18 @@ import (
 
 var _ engine.Applications = (*Engine)(nil)
 
-// withMember calls f with a session on a member. The caller may be root, so the files in the
-// database's directories are not used.
+// withMember calls f with a session on a member. The caller may be root, so the dialer must not
+// write to the database's directories.
 func (e *Engine) withMember(ctx context.Context, address string, f func(*session.Client) error) error {
 	cfg := e.cfg
+	cluster, err := dbhooks.ReadClusterInfo(cfg.Dir)
+	if err != nil {
+		return err
+	}
 	cfg.Dir = ""
-	c, err := session.NewDialer(cfg, datadir.New(cfg)).Dial(ctx, address)
+	dialer := session.NewDialer(cfg, datadir.New(cfg))
+	dialer.Cluster = &cluster
+	c, err := dialer.Dial(ctx, address)
 	if err != nil {
 		return fmt.Errorf("cannot log in to %s: %w", address, err)
 	}

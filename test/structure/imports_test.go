@@ -429,7 +429,7 @@ var folders = []struct {
 	}},
 	{cmd + "support/importer", []string{"agent/patroni", "dbhooks", "dbhooks/ndb/importer"}},
 	{cmd + "support/preview", []string{
-		"agent/plan", "agent/rpc", "agent/source", "agent/state", cmd + "support/edit",
+		"agent/plan", "agent/rpc", "agent/source", "agent/state", cmd + "support/edit", "internal/backupstore",
 		"internal/engines/builtin", "internal/engines/engine", "internal/text/render", "model", "upgrade",
 	}},
 	{cmd + "support/quickstart", []string{

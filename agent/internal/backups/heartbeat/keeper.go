@@ -7,7 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -143,6 +145,8 @@ func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) e
 		k.reportedMissing.Delete(b.Repository)
 	}
 	switch {
+	case err != nil && r.Path != "" && isMissing(r.Path) && b.HasOwned():
+		return fmt.Errorf("%w; %w", err, errNotMounted)
 	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged)):
 		return backupstore.WriteHeartbeat(ctx, store, folder,
 			backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC(), Damaged: b.Damaged})
@@ -157,6 +161,11 @@ func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) e
 		reason = "node " + k.Node + " finds no owner record in the backup repository"
 	}
 	return k.Request(ctx, model.Request{Kind: model.RequestListBackups, Second: b.Second, By: k.Node, Reason: reason})
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 func readTenure(ctx context.Context, e dbhooks.BackupEngine, r dbhooks.Repository) (backupstore.Tenure, error) {

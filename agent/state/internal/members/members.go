@@ -32,7 +32,7 @@ func Join(tx *txn.Tx, m model.Member) error {
 	case old.Want == model.WantLeaving:
 		return txn.Refuse("%s is leaving (%s)", old.Name, old.Why)
 	case known:
-		m.Want, m.Maintenance, m.Joined = old.Want, old.Maintenance, old.Joined
+		m.Want, m.Maintenance, m.Joined, m.Crashed = old.Want, old.Maintenance, old.Joined, old.Crashed
 		tx.State.Members[m.ID] = m
 		return nil
 	case slices.Contains(tx.State.Departed, m.ID):

@@ -37,6 +37,7 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	} else if now.Before(m.renewal.Load().retry) {
 		return
 	}
+	_ = m.dialer.SaveManagedCA(managed)            // it is needed only if database.tls.managed is turned off
 	host, _, _ := net.SplitHostPort(m.cfg.Address) // the agent's configuration has been validated
 	order := dbca.Order{Signer: dbca.Authority(managed.Signer), Names: append([]string{host}, managed.Names...), Life: life}
 	var failure renewalFailure

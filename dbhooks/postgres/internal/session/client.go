@@ -71,13 +71,13 @@ func (d *Dialer) tlsConfig(host, addr string) (*tls.Config, error) {
 	extra := d.cfg.Extra
 	cfg := &tls.Config{ServerName: cmp.Or(extra[option.TLSServerName], host), MinVersion: tls.VersionTLS12}
 	// The agent must reach its own server to find out that the certificate is bad.
-	if trusted, _ := d.trustedFor(addr); trusted != "" && !d.isLocal(addr) {
+	if trusted, _ := d.trustedFor(addr); trusted != "" && !d.isLocal(addr) && !d.unverified {
 		cfg.ServerName, cfg.RootCAs = host, x509.NewCertPool()
 		cfg.RootCAs.AppendCertsFromPEM([]byte(trusted))
 	} else if !d.usesOwnCA(addr) {
 		cfg.InsecureSkipVerify = true
 	} else {
-		raw, err := os.ReadFile(extra[option.TLSCA])
+		raw, err := os.ReadFile(d.ownCAFile())
 		if err != nil {
 			return nil, fmt.Errorf("database.tls_ca_file: %w", err)
 		}

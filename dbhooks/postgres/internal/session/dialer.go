@@ -14,6 +14,10 @@ import (
 type Dialer struct {
 	cfg  dbhooks.Config
 	data *datadir.Dir
+	// Cluster, if set, takes the place of the file in Config.Dir.
+	Cluster *dbhooks.ClusterInfo
+	// unverified makes the dialer accept any certificate, but send no password in clear text.
+	unverified bool
 
 	abandoned   abandonedLogins
 	passwords   locked.Value[acceptedPasswords]

@@ -2,6 +2,7 @@ package session
 
 import (
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -56,9 +57,9 @@ func (d *Dialer) tlsOptions(address string) []conf.Setting {
 		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", path)}
 	case !d.usesOwnCA(address):
 	case extra[option.TLSServerName] != "": // libpq can verify only the host's own name
-		all = []conf.Setting{conf.Set("sslmode", "verify-ca"), conf.Set("sslrootcert", extra[option.TLSCA])}
+		all = []conf.Setting{conf.Set("sslmode", "verify-ca"), conf.Set("sslrootcert", d.ownCAFile())}
 	default:
-		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", extra[option.TLSCA])}
+		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", d.ownCAFile())}
 	}
 	if extra[option.TLSCert] != "" {
 		all = append(all, conf.Set("sslcert", extra[option.TLSCert]), conf.Set("sslkey", extra[option.TLSKey]))
@@ -79,8 +80,36 @@ func (d *Dialer) usesOwnCA(address string) bool {
 	return cluster.TLS == nil || cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address)
 }
 
+// managedCAName is the file in Config.Dir with Ferryman's CAs.
+const managedCAName = "ferryman-ca.pem"
+
+// SaveManagedCA writes that file, so that ownCAFile finds it on a primary too.
+func (d *Dialer) SaveManagedCA(managed *dbhooks.ManagedTLS) error {
+	return fsutil.EnsureFile(filepath.Join(d.cfg.Dir, managedCAName), []byte(strings.Join(managed.Trusted, "")))
+}
+
+// ownCAFile returns database.tls_ca_file or, after database.tls.managed has been turned off, a copy
+// with Ferryman's CAs added: the servers keep their certificates until others are named.
+func (d *Dialer) ownCAFile() string {
+	path, both := d.cfg.Extra[option.TLSCA], filepath.Join(d.cfg.Dir, "ferryman-all-ca.pem")
+	if d.cfg.Dir == "" || d.ManagedTLS() != nil {
+		return path
+	}
+	former, err := os.ReadFile(filepath.Join(d.cfg.Dir, managedCAName))
+	if err != nil {
+		return path
+	}
+	own, err := os.ReadFile(path)
+	if err != nil || fsutil.EnsureFile(both, append(former, own...)) != nil {
+		return path
+	}
+	return both
+}
+
 func (d *Dialer) clusterInfo() (cluster dbhooks.ClusterInfo) {
-	if d.cfg.Dir != "" {
+	if d.Cluster != nil {
+		return *d.Cluster
+	} else if d.cfg.Dir != "" {
 		cluster, _ = dbhooks.ReadClusterInfo(d.cfg.Dir) // writing the configuration reports the error
 	}
 	return cluster
@@ -92,7 +121,7 @@ func (d *Dialer) trustedFor(address string) (certificates, file string) {
 	cluster := d.clusterInfo()
 	switch {
 	case cluster.TLS != nil && slices.Contains(cluster.TLS.Verifiable, address):
-		return strings.Join(cluster.TLS.Trusted, ""), "ferryman-ca.pem"
+		return strings.Join(cluster.TLS.Trusted, ""), managedCAName
 	case cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address):
 		return cluster.Standby.CA, "ferryman-source-ca.pem"
 	}

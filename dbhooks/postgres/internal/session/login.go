@@ -239,6 +239,9 @@ func (d *Dialer) connectionConfig(addr string) (*pgconn.Config, error) {
 	if filepath.IsAbs(host) {
 		return cfg, nil
 	}
+	if d.unverified {
+		cfg.RequireAuth = "!password"
+	}
 	if cfg.TLSConfig, err = d.tlsConfig(host, addr); err == nil && cfg.TLSConfig.InsecureSkipVerify { // sslmode=prefer
 		cfg.Fallbacks = []*pgconn.FallbackConfig{{Host: host, Port: cfg.Port}}
 	}

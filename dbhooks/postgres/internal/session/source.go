@@ -99,7 +99,14 @@ func (d *Dialer) AnyMember(
 		}
 		asking.Go(func() {
 			results[i] = ifUnreachable
-			if member, err := d.openSource(ctx, addr, positionQuery); err == nil {
+			member, err := d.openSource(ctx, addr, positionQuery)
+			// A host that was off may not know the current CA, and must not overlook a primary.
+			if IsUnverifiable(err) {
+				lenient := &Dialer{cfg: d.cfg, data: d.data, unverified: true}
+				defer lenient.Close()
+				member, err = lenient.openSource(ctx, addr, positionQuery)
+			}
+			if err == nil {
 				defer member.Close()
 				results[i] = test(member)
 			}

@@ -42,9 +42,9 @@ func appCreateCommand() *cobra.Command {
 		Long: `Create a role and a database with this name, admit the role to that database, and print a
 connection string that follows the primary. Run it as root on any database host.
 
-The rule goes first in database.access or, if the role exists, last but for any final reject rules.
-If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied there, so that
-none is lost. The command returns when every node has the rule; the primary gets it last.
+The rule goes first in database.access or, if the role exists, last but before a rule that rejects
+everyone. If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied
+there, so that none is lost. After printing, the command waits until every node has the rule.
 
 It is safe to repeat, for example with another --network, but prints the password only once.`,
 		Example: `ferryman app create shop --network 10.1.0.0/16`,
@@ -153,15 +153,15 @@ func (a *appCreator) admit(exists bool) (admitted bool, err error) {
 	return a.out == "", err
 }
 
-// rejectsEveryone matches a rule that rejects all roles.
-var rejectsEveryone = regexp.MustCompile(`^\s*\S+\s+\S+\s+all\s(.*\s)?reject\s*(#.*)?$`)
+// rejectsEveryone matches a rule that rejects all roles from anywhere.
+var rejectsEveryone = regexp.MustCompile(`^\s*host(ssl)?\s+all\s+all\s+(all|0\.0\.0\.0/0|::0?/0)\s+reject\b`)
 
 // insertRules adds a role's rules. No rule should hide those of a new role. Those of an existing
-// one must not hide its earlier rules, so they only precede a closing list of rejections.
+// one must not hide its earlier rules, so they only precede a rule that rejects everyone.
 func insertRules(rules, added []string, exists bool) []string {
-	i := len(rules)
-	for i > 0 && (!exists || rejectsEveryone.MatchString(rules[i-1])) {
-		i--
+	i := slices.IndexFunc(rules, func(rule string) bool { return !exists || rejectsEveryone.MatchString(rule) })
+	if i < 0 {
+		i = len(rules)
 	}
 	return slices.Concat(rules[:i], added, rules[i:])
 }

@@ -58,8 +58,9 @@ func ConnectionString(r model.Report, name, password string) string {
 // Uncertified returns the sorted names of the database nodes that lack a managed certificate.
 func Uncertified(s model.State) (names []string) {
 	verifiable := s.DatabaseCA.Verifiable()
+	lacking := slices.DeleteFunc(Addresses(s), func(address string) bool { return slices.Contains(verifiable, address) })
 	for _, m := range s.Members {
-		if s.TLSPolicy().Managed && len(m.Services) > 0 && !m.Lost && !slices.Contains(verifiable, m.Services[0].Address) {
+		if s.TLSPolicy().Managed && len(m.Services) > 0 && slices.Contains(lacking, m.Services[0].Address) {
 			names = append(names, m.Name)
 		}
 	}

@@ -7,12 +7,14 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/internal/backupstore"
 	"ferryman/internal/text/render"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -259,7 +261,13 @@ func (p *Preview) checkRepositories(ctx context.Context, agent rpc.Preflighter) 
 		for i, v := range verdicts {
 			name := members[i].Name
 			for _, why := range v.Blockers {
-				p.Blockers = append(p.Blockers, name+" cannot use backup repository "+repository.String()+": "+why)
+				text := name + " cannot use backup repository " + repository.String() + ": " + why
+				// `ferryman backups reclaim` needs a published repository.
+				if p.addsRepository && strings.Contains(why, backupstore.ErrNotOwner.Error()) {
+					p.Warnings = append(p.Warnings, text)
+				} else {
+					p.Blockers = append(p.Blockers, text)
+				}
 			}
 			if v.Unchecked != "" {
 				p.Unchecked = append(p.Unchecked, name+" did not test backup repository "+repository.String()+": "+v.Unchecked)

@@ -31,8 +31,9 @@ type Preview struct {
 	// Decision holds the first steps. Later ones depend on their outcomes.
 	Decision model.Decision `json:"decision"`
 
-	after        model.Report       // with the desired state accepted
-	repositories []model.Repository // to which backups would move
+	after          model.Report       // with the desired state accepted
+	repositories   []model.Repository // to which backups would move
+	addsRepository bool
 }
 
 // New applies doc to a copy of the cluster's state and runs the planner on the result. It
@@ -75,6 +76,7 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 		p.Warnings = append(p.Warnings, "this cluster requires a signed desired state; see `ferryman desired sign`")
 	}
 	p.repositories = changedRepositories(before, r.State)
+	p.addsRepository = len(r.State.BackupSets()) > len(before.BackupSets())
 	p.Decision = firstDecision(r)
 	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting
 		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w model.Wait) bool {
