@@ -24,12 +24,8 @@ contents:
   - {dst: /etc/ferryman, type: dir, file_info: {mode: 0750}}
   - {dst: /etc/ferryman/agent.d, type: dir, file_info: {mode: 0750}}
 
-  # Debian 12 keeps units below /lib.
-  - {src: packaging/systemd/*.service, dst: /lib/systemd/system/, packager: deb, file_info: {mode: 0644}}
-  - {src: packaging/systemd/*.service, dst: /usr/lib/systemd/system/, packager: rpm, file_info: {mode: 0644}}
+  - {src: packaging/systemd/*.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: packaging/systemd/install-rpm.conf, dst: /usr/lib/systemd/system/ferryman-install@.service.d/rpm.conf, packager: rpm, file_info: {mode: 0644}}
-  - {src: packaging/systemd/*.service, dst: /usr/lib/systemd/system/, packager: apk, file_info: {mode: 0644}}
-  - {src: packaging/systemd/*.service, dst: /usr/lib/systemd/system/, packager: archlinux, file_info: {mode: 0644}}
   - {src: packaging/etc/policy-rc.d, dst: /usr/lib/ferryman/policy-rc.d, file_info: {mode: 0755}}
   - {src: packaging/etc/check-removal, dst: /usr/lib/ferryman/check-removal, packager: deb, file_info: {mode: 0755}}
   - {src: packaging/etc/apt.conf, dst: /etc/apt/apt.conf.d/60ferryman, packager: deb, type: config|noreplace, file_info: {mode: 0644}}
