@@ -114,6 +114,23 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	return nil
 }
 
+// permissionProblems returns what keeps the agent from controlling its units, or the guard from
+// fencing.
+func (h *host) permissionProblems(ctx context.Context, i config.Instance) []string {
+	bus, ok := h.units.(*systemd.Bus)
+	if !ok {
+		return nil
+	}
+	var units []string
+	for _, s := range h.services {
+		units = append(units, s.Unit)
+	}
+	if h.guard == nil {
+		return bus.Problems(ctx, "", units...)
+	}
+	return bus.Problems(ctx, i.GuardUnit(), units...)
+}
+
 // close releases all connections. The databases keep running.
 func (h *host) close() error {
 	var errs []error

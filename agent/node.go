@@ -69,6 +69,7 @@ type node struct {
 	releases     *install.Store // nil with a fake host
 	canBePrimary bool
 	guard        *guardctl.Monitor
+	host         *host                // nil without a real host
 	controller   *guardctl.Controller // nil without a real guard
 
 	loop        *reconcile.Loop
@@ -227,7 +228,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		n.closers = append(n.closers, h.close)
+		n.host, n.closers = h, append(n.closers, h.close)
 		d.Services, d.Units, d.Store, d.Release = h.services, h.units, h.releases, launcher.RunningRelease(h.releases)
 		n.controller, n.releases, d.StartHostTask = h.guard, h.releases, n.startHostTask
 	}

@@ -132,8 +132,9 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	n.configCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.configProblem}
 	n.hostProbe = &hostprobe.Probe{
 		Instance: cfg.Instance, Services: n.services, Changed: n.statusChanged, Log: log,
-		Running: func() []model.ServiceStatus { return n.runner.Status().Services },
-		Turn:    func() model.Turn { return g.State().Turns[g.Self] },
+		Running:  func() []model.ServiceStatus { return n.runner.Status().Services },
+		Turn:     func() model.Turn { return g.State().Turns[g.Self] },
+		Problems: func(ctx context.Context) []string { return n.host.permissionProblems(ctx, cfg.Instance) },
 	}
 	n.names = &hostname.Watcher{
 		DataDir: cfg.DataDir, Addresses: func() []string { return n.addressesInUse(known) },

@@ -337,6 +337,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	if restart := property(t, unit, "Restart"); before != "enabled" || restart != "always" {
 		t.Fatalf("redis-server as Debian has it: got %s at boot, and restart %s", before, restart)
 	}
+	quickStartRefuses(t)
 	// Add settings that a unit may have, although Debian's does not.
 	if err := os.MkdirAll("/run/systemd/system/redis-server.service.d", 0o755); err != nil {
 		t.Fatal(err)
@@ -410,6 +411,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	eventually(t, "=active", "systemctl", "show", "--property=ActiveState", "ferryman-guard")
 	must(t, "bash", "-c", `exec 3<>/dev/tcp/127.0.0.1/8008 && printf 'GET /primary HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3`)
 
+	reviewReportsPermissions(t)
 	needrestarts(t, unit, "ferryman", "ferryman-guard")
 
 	// The agent's user may control the database's unit, but no unrelated unit.

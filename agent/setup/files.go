@@ -260,6 +260,13 @@ func rule(i config.Instance, user string, units []string) string {
 `, quote(user), one, quote(i.GuardUnit()), i.InstallerPrefix())
 }
 
+// TrialRule returns the rule that Apply would write for the units, and a path for trying it out
+// without replacing an existing rule.
+func TrialRule(i config.Instance, user string, units []string) (path, content string) {
+	return i.Qualify(strings.Replace(polkitRule, "60-", "60-trial-", 1)),
+		"// Left by an interrupted `ferryman quickstart`. You may remove it.\n" + rule(i, user, units)
+}
+
 // written returns the existing files of any previous setup of the instance.
 func (h Host) written() ([]string, error) {
 	root, i := h.Root, h.Instance

@@ -433,7 +433,7 @@ var folders = []struct {
 		"internal/engines/builtin", "internal/engines/engine", "internal/text/render", "model", "upgrade",
 	}},
 	{cmd + "support/quickstart", []string{
-		"agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", cmd + "support/account",
+		"agent/config", "agent/installer", "agent/rpc", "agent/setup", "agent/source", "agent/text", cmd + "support/account",
 		"dbhooks", "internal/engines/builtin", "internal/engines/engine", "internal/wait", "model",
 	}},
 	{cmd + "support/release", []string{"model"}},
@@ -481,7 +481,7 @@ var folders = []struct {
 		"agent/setup", "agent/source", cmd + "cli", cmd + "support/account", cmd + "support/host",
 		cmd + "support/importer", cmd + "support/quickstart", "dbhooks", "dbhooks/conformance", "dbhooks/exec",
 		"dbhooks/ndb/importer", "internal/engines/builtin", "internal/engines/database",
-		"internal/engines/engine", "internal/engines/handback", "internal/text/render", "internal/wait", "model",
+		"internal/engines/engine", "internal/engines/handback", "internal/text/render", "internal/wait", "model", "systemd",
 	}},
 	{cmd + "commands", []string{
 		cmd + "cli", cmd + "commands/changes", cmd + "commands/monitoring", cmd + "commands/operations",

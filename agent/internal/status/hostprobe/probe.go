@@ -28,6 +28,9 @@ const (
 	// memory lock for a moment.
 	scanInterval = 30 * time.Second
 	queryTimeout = 20 * time.Second
+	// permissionInterval is how often permissions that were in order are tried again.
+	permissionInterval = 10 * time.Minute
+	polkitRules        = "/etc/polkit-1/rules.d"
 )
 
 // Probe polls the host.
@@ -38,12 +41,14 @@ type Probe struct {
 	Running func() []model.ServiceStatus
 	// Turn returns the node's turn in its copy of the state.
 	Turn func() model.Turn
+	// Problems tries the permissions of the agent and the guard.
+	Problems func(context.Context) []string
 	// Changed is called when Latest changes.
 	Changed func()
 	Log     *slog.Logger
 
-	latest           atomic.Pointer[model.HostStatus]
-	scanned, queried time.Time
+	latest                  atomic.Pointer[model.HostStatus]
+	scanned, queried, tried time.Time
 }
 
 // Latest returns the last observation, which must not be modified. It is nil before the first.
@@ -83,6 +88,12 @@ func (p *Probe) observe(ctx context.Context, host model.HostStatus) model.HostSt
 	host.UpdateProgram = exists(installer.UpdateProgram(p.Instance))
 	host.Relocates = exists(installer.RelocationPermit(p.Instance)) &&
 		slices.ContainsFunc(p.Services, func(s runner.Service) bool { return s.Misplaced != nil && s.Misplaced() != "" })
+	if p.permissionsDue(len(host.Problems) > 0) {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		p.tried = time.Now()
+		host.Problems = p.Problems(ctx)
+	}
 	if time.Since(p.scanned) < scanInterval {
 		return host
 	}
@@ -103,6 +114,16 @@ func (p *Probe) observe(ctx context.Context, host model.HostStatus) model.HostSt
 		}
 	}
 	return host
+}
+
+// permissionsDue reports whether to try the permissions again.
+func (p *Probe) permissionsDue(denied bool) bool {
+	if since := time.Since(p.tried); since >= permissionInterval || denied && since >= scanInterval {
+		return true
+	}
+	// polkit takes a moment to load changed rules.
+	info, err := os.Stat(polkitRules)
+	return err == nil && p.tried.Before(info.ModTime().Add(time.Second)) && info.ModTime().Before(time.Now())
 }
 
 func exists(path string) bool {

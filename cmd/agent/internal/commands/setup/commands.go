@@ -6,5 +6,6 @@ import "github.com/spf13/cobra"
 // Commands returns the group's commands in the order of the help.
 func Commands() []*cobra.Command {
 	return []*cobra.Command{quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
-		configCommand(), adoptCommand(), importCommand(), handBackCommand(), handBackServiceCommand(), engineCommand()}
+		configCommand(), adoptCommand(), importCommand(), handBackCommand(), handBackServiceCommand(), engineCommand(),
+		checkPermissionsCommand()}
 }

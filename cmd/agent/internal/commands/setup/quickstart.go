@@ -158,6 +158,11 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 	if !q.yes && (!enrolled || !q.isActive(q.Instance().AgentUnit())) && !cli.Agreed(q.cmd, "Continue?") {
 		return cli.ErrDeclined
 	}
+	if !enrolled { // before the token is used up
+		if err := q.CheckPermissions(ctx); err != nil {
+			return model.TrimRefusal(err)
+		}
+	}
 	if in := q.Invitation; in != nil && in.HasSecrets && !q.witness {
 		if err = q.fetchInvitation(ctx, true); err == nil {
 			changes, err = quickstart.Plan(q.Request)

@@ -180,6 +180,7 @@ func (p *planner) addUser() error {
 		home := filepath.Dir(p.Services[0].Settings["data_dir"])
 		p.add(p.run("", "", "useradd", "--system", "--user-group", "--home-dir", home, "--shell", "/usr/sbin/nologin", user),
 			"create the system user %s", user)
+		p.add(p.CheckPermissions, "check that this user may control the database's units")
 	}
 	return nil
 }

@@ -82,6 +82,11 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 	for _, problem := range v.Status.Problems {
 		add("health", "on %s: %s", problem)
 	}
+	if host := v.Status.Host; host != nil {
+		for _, problem := range host.Problems {
+			add("hosts", "on %s: %s", problem)
+		}
+	}
 	for _, svc := range v.Status.Services {
 		if why := svc.Instance.Incompatible; why != "" {
 			add("failover", "%s is promoted only by name: %s", why+"; use the same OS release on all hosts")
