@@ -14,7 +14,7 @@ import (
 	"ferryman/model"
 )
 
-// Dnf is the [Tool] for dnf 4 and rpm. dnf resolves and downloads. rpm installs, because it needs
+// Dnf is the [Tool] for dnf and rpm. dnf resolves and downloads. rpm installs, because it needs
 // no repository and removes nothing except packages that the files declare obsolete.
 type Dnf struct {
 	Host Host
@@ -22,11 +22,14 @@ type Dnf struct {
 	Keep Keep
 	// Config is dnf's configuration file, in which packages are held.
 	Config string
+	// V5 selects dnf 5 instead of dnf 4.
+	V5 bool
 }
 
 const (
-	// dnf is the name of dnf 4 on every distribution, including those where "dnf" is dnf 5.
-	dnf       = "dnf-3"
+	// dnf4 is the name of dnf 4 on every distribution, including those where "dnf" is dnf 5.
+	dnf4      = "dnf-3"
+	dnf5      = "dnf5"
 	dnfConfig = "/etc/dnf/dnf.conf"
 	// signed makes rpm require a signature by a known key, regardless of its configuration.
 	signed = "_pkgverify_level all"
@@ -75,6 +78,10 @@ func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 }
 
 func (d Dnf) lockPaths() (changing, asking []string, database string) {
+	if d.V5 {
+		return []string{"/run/dnf/rpmtransaction.lock", "/var/lib/rpm/.rpm.lock"},
+			[]string{"/var/lib/dnf/system-repo.lock"}, "/var/lib/rpm"
+	}
 	return []string{"/var/lib/dnf/rpmdb_lock.pid", "/var/lib/rpm/.rpm.lock"},
 		[]string{"/var/cache/dnf/metadata_lock.pid", "/var/cache/dnf/download_lock.pid"}, "/var/lib/rpm"
 }

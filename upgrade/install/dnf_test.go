@@ -177,8 +177,8 @@ func (r *redhat) Run(ctx context.Context, _, program string, args ...string) (st
 		return "1000 10000\n", nil
 	case strings.HasPrefix(line, "dnf-3 repoquery"):
 		out := ""
-		for _, v := range slices.Sorted(maps.Keys(r.offered[args[slices.Index(args, "--qf")+2]])) {
-			out += args[slices.Index(args, "--qf")+2] + " 0:" + v + " x86_64\n"
+		for _, v := range slices.Sorted(maps.Keys(r.offered[args[slices.Index(args, "--queryformat")+2]])) {
+			out += args[slices.Index(args, "--queryformat")+2] + " 0:" + v + " x86_64\n"
 		}
 		return out, nil
 	case program == "dnf-3" && args[1] == "--downloadonly":
@@ -502,10 +502,10 @@ func TestTheHostsPackageManagerIsFound(t *testing.T) {
 	t.Parallel()
 	for there, want := range map[string]string{
 		"/usr/bin/apt-get /var/lib/dpkg/info/*.list /usr/bin/dnf-3": "install.Apt", "/usr/bin/apt-get /usr/bin/dnf-3": "install.Dnf", "/usr/bin/dnf-3": "install.Dnf",
-		"/usr/bin/dnf5": "only dnf 5, which is not supported", "": "neither apt-get nor dnf",
+		"/usr/bin/dnf5": "V5:true", "/usr/bin/dnf-3 /usr/bin/dnf5": "V5:false", "": "neither apt-get nor dnf",
 	} {
 		tool, err := install.ToolOf(found{newRedhat(), strings.Fields(there)}, "/nowhere")
-		if got := fmt.Sprintf("%T %v", tool, err); !strings.Contains(got, want) {
+		if got := fmt.Sprintf("%T %+[1]v %v", tool, err); !strings.Contains(got, want) {
 			t.Errorf("with %s: got %s, want %s", there, got, want)
 		}
 	}

@@ -84,11 +84,10 @@ func ToolOf(h Host, keep Keep) (Tool, error) {
 	switch {
 	case there("/usr/bin/apt-get") && there("/var/lib/dpkg/info/*.list"):
 		return Apt{h}, nil
-	case there("/usr/bin/" + dnf):
-		return Dnf{h, keep, dnfConfig}, nil
-	case there("/usr/bin/dnf5"):
-		return nil, errors.New("this host has only dnf 5, which is not supported; " +
-			"install dnf 4 (/usr/bin/dnf-3) as well, or provide the release as a tarball (archive)")
+	case there("/usr/bin/" + dnf4):
+		return Dnf{Host: h, Keep: keep, Config: dnfConfig}, nil
+	case there("/usr/bin/" + dnf5):
+		return Dnf{Host: h, Keep: keep, Config: dnfConfig, V5: true}, nil
 	}
 	return nil, errors.New("this host has neither apt-get nor dnf, and other package managers are not " +
 		"supported; provide the release as a tarball (archive)")

@@ -16,19 +16,37 @@ import (
 )
 
 var (
-	// dnfAnswers make dnf non-interactive and let it see the packages that Ferryman holds.
-	dnfAnswers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock",
+	// These make dnf non-interactive and let it see the packages that Ferryman holds. dnf 5 can
+	// ignore its version locks only together with the repositories' exclusions, so both apply.
+	dnf5Answers = []string{"-y", "-q", "--setopt=disable_excludes=main", "--setopt=install_weak_deps=False"}
+	dnf4Answers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock",
 		"--disableexcludes=main", "--setopt=install_weak_deps=False",
 		"--setopt=exit_on_lock=True"}
 	dnfCaches = []string{"/var/cache/dnf/*/packages", "/var/cache/libdnf5/*/packages"}
 )
 
 func (d Dnf) query(ctx context.Context, args ...string) (string, error) {
-	return run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available"}, args)...)
+	program, answers := d.program()
+	return run(ctx, d.Host, "", program, slices.Concat([]string{"repoquery"}, answers, []string{"--available"}, args)...)
+}
+
+func (d Dnf) program() (name string, answers []string) {
+	if d.V5 {
+		return dnf5, dnf5Answers
+	}
+	return dnf4, dnf4Answers
+}
+
+// line returns a query format that prints one line for each package.
+func (d Dnf) line(format string) string {
+	if d.V5 {
+		return format + `\n`
+	}
+	return format
 }
 
 func (d Dnf) versions(ctx context.Context, name string, refresh bool) (versions []string, err error) {
-	args := []string{"--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name}
+	args := []string{"--queryformat", d.line("%{name} %{epoch}:%{version}-%{release} %{arch}"), name}
 	if refresh {
 		args = append(args, "--refresh")
 	}
@@ -102,7 +120,7 @@ func nevrs(parts ...model.Package) (out []string) {
 }
 
 func (d Dnf) sizes(ctx context.Context, parts []model.Package) (files, unpacked int64) {
-	out, err := d.query(ctx, append([]string{"--qf", "%{downloadsize} %{installsize}"}, nevrs(parts...)...)...)
+	out, err := d.query(ctx, append([]string{"--queryformat", d.line("%{downloadsize} %{installsize}")}, nevrs(parts...)...)...)
 	if err != nil {
 		return 0, 0 // rpm also checks the disk space
 	}
@@ -117,7 +135,7 @@ func (d Dnf) sizes(ctx context.Context, parts []model.Package) (files, unpacked 
 // gather lets dnf resolve the dependencies: it downloads exactly what it would install.
 func (d Dnf) gather(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error) {
 	err := d.download(ctx, dir, "install", parts)
-	if mentions(err, "Error downloading packages") || mentions(err, "Failed to download metadata") {
+	if mentions(err, "Error downloading packages") || mentions(err, "Failed to download") {
 		return nil, downloadFailed(strings.Join(nevrs(parts...), ", "), err)
 	} else if err != nil {
 		return nil, wrap(err, unresolvable)
@@ -201,13 +219,16 @@ func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []model.Pack
 	return files, err
 }
 
-// download disables dnf's package signature check, because with -y dnf would import any key that a
-// repository names. read checks the signatures instead. --nogpgcheck would also disable the check
-// of the repository metadata.
+// download disables dnf 4's package signature check, because with -y dnf would import any key that
+// a repository names. read checks the signatures instead. --nogpgcheck would also disable the check
+// of the repository metadata. dnf 5 checks no package that it only downloads.
 func (d Dnf) download(ctx context.Context, dir, verb string, parts []model.Package) error {
-	_, err := run(ctx, d.Host, dir, dnf,
-		slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"},
-			dnfAnswers, nevrs(parts...))...)
+	options := []string{"--downloaddir=" + dir, "--setopt=*.gpgcheck=0"}
+	if d.V5 {
+		options = []string{"--setopt=destdir=" + dir}
+	}
+	program, answers := d.program()
+	_, err := run(ctx, d.Host, dir, program, slices.Concat([]string{verb, "--downloadonly"}, options, answers, nevrs(parts...))...)
 	return err
 }
 

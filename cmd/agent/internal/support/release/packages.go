@@ -73,7 +73,8 @@ func (p Packages) Find(ctx context.Context, name, version string) (model.Package
 // offered returns the available versions, newest first.
 func (p Packages) offered(ctx context.Context, name string) (versions []string, err error) {
 	if p.RPM { // Ferryman holds its packages by excluding them
-		out, err := p.Run(ctx, "dnf", "--quiet", "--disableexcludes=all", "repoquery", "--queryformat=%{evr}", "--", name)
+		// dnf 4 calls all exclusions "all", and dnf 5 "*".
+		out, err := p.Run(ctx, "dnf", "--quiet", "--setopt=disable_excludes=all,*", "repoquery", `--queryformat=%{evr}\n`, "--", name)
 		versions = strings.Fields(out)
 		slices.Reverse(versions)
 		return versions, err
