@@ -34,7 +34,10 @@ func newFedora(t *testing.T) *fedora {
 	t.Helper()
 	write(t, "/srv/lab-rpms", makeRpms)
 	must(t, "bash", "/srv/lab-rpms")
-	must(t, "dnf-3", "install", "-y", "-q", "sh", "lib-1-1", "other", "redis-server-7.0.15-u7", "redis-doc-7.0.15-u7", packages(t, "first", "rpm")[0])
+	must(t, "rm", "/usr/bin/apt-cache")
+	signedRPM(t, "first")
+	write(t, "/etc/yum.repos.d/ferryman.repo", ferrymanRepo)
+	must(t, "dnf", "install", "-y", "-q", "sh", "lib-1-1", "other", "redis-server-7.0.15-u7", "redis-doc-7.0.15-u7", "ferryman")
 	write(t, "/etc/ferryman/agent.yaml", "node: {name: n1, address: \"127.0.0.1:7440\"}\nsource: {file: /etc/ferryman/desired.yaml}\n"+
 		"database: {engine: redis, address: \"127.0.0.1:6379\", supervisor: systemd, unit: redis-server, data_dir: /var/lib/redis}\n")
 	must(t, "chgrp", "ferryman", "/etc/ferryman/agent.yaml")
@@ -99,7 +102,7 @@ func (f *fedora) has(t *testing.T, release string) {
 }
 
 // TestDnfOnAHost upgrades and downgrades Redis RPMs through the installer. It runs on a Debian host
-// with systemd, dnf 4 and rpm.
+// with systemd, rpm, and dnf 4 or 5.
 func TestDnfOnAHost(t *testing.T) {
 	onHost(t)
 	began := time.Now()
@@ -113,6 +116,7 @@ func TestDnfOnAHost(t *testing.T) {
 		{"forth, held, and back without a source", f.forthAndBack},
 		{"rollback after a failing script", f.fails},
 		{"cut off", f.cutOff},
+		{"the signed repository", f.repository},
 		{"agent", f.agent},
 		{"another Ferryman", f.another},
 		{"the removal of a member", f.removal},
@@ -125,7 +129,17 @@ func TestDnfOnAHost(t *testing.T) {
 	}
 }
 
+// holdLock returns a script that leaves a process behind which has an fcntl lock on a file.
+func holdLock(path string) string {
+	return `rm -f /srv/locked; perl -e 'use Fcntl; open F, ">>", "` + path + `"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; ` +
+		`open G, ">/srv/locked"; sleep 60' & echo $! >/srv/pid; for i in $(seq 100); do [ -e /srv/locked ] || sleep 0.05; done`
+}
+
 func (f *fedora) refuses(t *testing.T) {
+	dnfRuns, holder := "sleep 60 & echo $! | tee /srv/pid >/var/lib/dnf/rpmdb_lock.pid", "sleep"
+	if f.Tool.(install.Dnf).V5 {
+		dnfRuns, holder = holdLock("/run/dnf/rpmtransaction.lock"), "perl"
+	}
 	for _, scene := range []struct {
 		p        model.Package
 		do, undo string
@@ -137,18 +151,17 @@ func (f *fedora) refuses(t *testing.T) {
 		// keys, so it would reveal an import.
 		{redis("u10"), "rpm -e --allmatches gpg-pubkey", "rpm --import /srv/key.asc", "not signed by a key that rpm trusts"},
 		{redis("unsigned"), "sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo", "sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo", "not signed by a key that rpm trusts"},
-		{redis("u10"), "mv /srv/r/redis-tools-7.0.15-u7* /srv/gone && createrepo_c -q /srv/r && dnf-3 -q makecache --refresh", "mkdir -p /var/cache/dnf/mine/packages && mv /srv/gone/* /var/cache/dnf/mine/packages",
+		{redis("u10"), "mv /srv/r/redis-tools-7.0.15-u7* /srv/gone && createrepo_c -q /srv/r && dnf -y -q makecache --refresh", "mkdir -p /var/cache/dnf/mine/packages && mv /srv/gone/* /var/cache/dnf/mine/packages",
 			"a rollback would be impossible because the installed version of redis-server (5:7.0.15-u7"},
 		{redis("u10"), "mkdir /srv/lost && mv /srv/r/redis-server-7.0.15-u10* /srv/lost; python3 -m http.server --bind 127.0.0.1 --directory /srv/r 8099 & echo $! >/srv/pid; " +
-			"sed -i s,file:///srv/r,http://127.0.0.1:8099, /etc/yum.repos.d/lab.repo; until dnf-3 -q makecache; do sleep 0.1; done",
+			"sed -i s,file:///srv/r,http://127.0.0.1:8099, /etc/yum.repos.d/lab.repo; until dnf -y -q makecache; do sleep 0.1; done",
 			"kill $(cat /srv/pid); sed -i s,http://127.0.0.1:8099,file:///srv/r, /etc/yum.repos.d/lab.repo; mv /srv/lost/* /srv/r", "cannot download redis-server-5:7.0.15-u10"},
 		{redis("removes"), "", "", "would remove other"},
 		{redis("splits"), "", "", "redis-server = 5:7.0.15-splits is needed by"},
 		{redis("takes"), "", "", "/usr/share/doc/redis/release"},
 		{redis("touches"), "", "", "the installation would also change unrelated packages (lib 1-1 → 2-1"},
-		{redis("u10"), "sleep 60 & echo $! >/var/lib/dnf/rpmdb_lock.pid", "kill $(cat /var/lib/dnf/rpmdb_lock.pid)", "the package manager is locked: sleep"},
-		{redis("u10"), `perl -e 'use Fcntl; open F, ">>", "/var/lib/rpm/.rpm.lock"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; open G, ">/srv/locked"; sleep 60' & echo $! >/srv/pid; for i in $(seq 100); do [ -e /srv/locked ] || sleep 0.05; done`,
-			"kill $(cat /srv/pid)", "the package manager is locked: perl"},
+		{redis("u10"), dnfRuns, "kill $(cat /srv/pid)", "the package manager is locked: " + holder},
+		{redis("u10"), holdLock("/var/lib/rpm/.rpm.lock"), "kill $(cat /srv/pid)", "the package manager is locked: perl"},
 		{redis("u10"), "cp -a /var/lib/rpm /srv/rpm && dd if=/dev/urandom of=/var/lib/rpm/rpmdb.sqlite bs=4k seek=1 count=8 conv=notrunc status=none", "rm -r /var/lib/rpm && mv /srv/rpm /var/lib/rpm", "the package manager needs repair: "},
 		{redis("u10"), "mkdir -p " + string(f.Keep) + " && mount -t tmpfs -o size=8M none " + string(f.Keep), "umount " + string(f.Keep), "not enough disk space: the file system of /var/lib/ferryman-install/kept has"},
 	} {
@@ -210,7 +223,7 @@ func (f *fedora) forthAndBack(t *testing.T) {
 	}
 	must(t, "mv", "/srv/elsewhere", "/srv/r")
 	// An unrelated dnf upgrade does not affect Redis either.
-	must(t, "dnf-3", "upgrade", "-y", "-q")
+	must(t, "dnf", "upgrade", "-y", "-q")
 	if got := strings.TrimSpace(must(t, "rpm", "-q", "lib", "new")); got != "lib-2-1.x86_64\nnew-1-1.x86_64" {
 		t.Errorf("after dnf upgrade: got %q", got)
 	}
@@ -321,6 +334,9 @@ func (f *fedora) agent(t *testing.T) {
 	if now := starts(); now != before+1 {
 		t.Errorf("systemd started the database %d times, before %d; want once more", now, before)
 	}
+	if out, _ := run(t, "ferryman", "upgrade", "7.0.99", "--dry-run"); !strings.Contains(out, " 5:7.0.15-u10 ") {
+		t.Errorf("ferryman upgrade does not list the versions of the held package:\n%s", out)
+	}
 	want("fails")
 	eventually(t, "database rolled back", "ferryman", "status")
 	eventually(t, "OK", "redis-cli", "set", "a", "2")
@@ -343,7 +359,7 @@ func (f *fedora) another(t *testing.T) {
 		eventually(t, "200 OK", "bash", "-c", livez)
 		same(t, "the database", property(t, "redis-server", "MainPID"), db)
 	}
-	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
+	first, next := signedRPM(t, "first"), signedRPM(t, "next")
 	for _, path := range []string{next, first} {
 		agent := property(t, "ferryman", "MainPID")
 		const rule = "/etc/needrestart/conf.d/60-ferryman@old.conf" // as version 0.4.0 wrote it

@@ -272,7 +272,7 @@ func (m *member) startsAtBoot(t *testing.T) {
 
 // removal upgrades and removes Ferryman's RPM, whose scripts get different arguments than dpkg's.
 func (f *fedora) removal(t *testing.T) {
-	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
+	first, next := signedRPM(t, "first"), signedRPM(t, "next")
 	must(t, "sh", "-c", "systemctl stop ferryman ferryman-guard redis-server && ferryman setup --remove && rm -rf /var/lib/redis/*")
 	m := newMember(t)
 
