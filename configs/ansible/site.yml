@@ -9,7 +9,7 @@
   pre_tasks:
     - name: Install Redis
       ansible.builtin.apt:
-        name: redis-server
+        name: [redis-server, polkitd]
         install_recommends: false
         policy_rc_d: 101 # Ferryman starts it
   roles:

@@ -48,7 +48,7 @@ var (
 	browser = suite{packages: "./test/dashboard", tag: "e2e", setup: "chromium"}
 
 	ansibleHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=python deb apt=ansible-core",
-		wrappers: []string{"lab run 4"}}
+		wrappers: []string{"lab run 4"}, memory: "2G"}
 
 	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
 	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
@@ -166,11 +166,11 @@ var table = []stage{
 	{name: "packages of two clones", covers: hostCode, suite: suite{packages: "./packaging"},
 		tests: "PackagesOfTwoClones", needs: "clones"},
 	{name: "packages on a host", covers: hostCode, suite: insideHost("./packaging"), tests: ".*Host",
-		skip: "Dnf.* Removal.*", needs: "packages"},
+		skip: "Dnf.* Removal.*", needs: "packages repository"},
 	{name: "removal of a member", covers: hostCode, suite: insideHost("./packaging"), tests: "RemovalOnAHost",
 		needs: "packages"},
 	{name: "packages of dnf", covers: hostCode, suite: insideHost("./packaging"), tests: "DnfOnAHost",
-		needs: "packages image=dnf"},
+		needs: "packages", variants: [][2]string{{"4", "image=dnf"}, {"5", "image=dnf5"}}},
 	{name: "control groups", covers: hostCode, suite: suite{packages: "./systemd"}, tests: ".*Cgroup.*", needs: "root"},
 	// The skipped test needs a real disk, and runs in the race stage.
 	{name: "a host with systemd", covers: hostCode, suite: insideHost("./systemd"), skip: "StopWaitsForWhatIsWritten"},
@@ -181,7 +181,7 @@ var table = []stage{
 
 	// The API server and monitoring.
 	{name: "Ansible", covers: fleetCode + "ansible", suite: ansibleHosts, split: true,
-		tests: "AnsibleCreatesNoClusterByMistake FleetWithAnsible", needs: "release=cb26b98"},
+		tests: "AnsibleCreatesNoClusterByMistake FleetWithAnsible PostgreSQLWithAnsible", needs: "release=cb26b98"},
 	{name: "dashboard", covers: fleetCode + "dashboard", suite: browser, skip: "RealCluster ReportsFromOlderAgents GrafanaQueries"},
 	{name: "dashboard of real clusters", covers: fleetCode + "dashboard", suite: browser,
 		tests: "RealCluster ReportsFromOlderAgents", needs: "release=cb26b98"},

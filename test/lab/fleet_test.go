@@ -31,19 +31,21 @@ viewer: {token_file: /etc/ferryman/viewer-token}
 
 const asViewer = " --api-server http://10.78.0.2:7480 --token-file /etc/ferryman/viewer-token"
 
-// playbook returns a function that runs the sample playbook against n1 to n3.
-func (s labCluster) playbook(t *testing.T) func(args ...string) (string, error) {
+// playbook returns a function that runs a sample playbook against the first n hosts.
+func (s labCluster) playbook(t *testing.T, name string, n int) func(args ...string) (string, error) {
 	dir := t.TempDir()
 	script, err := filepath.Abs(s.script)
 	inventory := "[orders]\n"
-	for _, h := range labHosts[:3] {
-		inventory += fmt.Sprintf("%s ferryman_address=%s\n", h, addressOf(h))
+	for _, h := range labHosts[:n] {
+		inventory += fmt.Sprintf("%s ferryman_address=%s zone=%[1]s\n", h, addressOf(h))
 	}
 	inventory += fmt.Sprintf(`[orders:vars]
 ansible_python_interpreter=/usr/bin/python3
 ansible_ssh_executable=%s/ssh
 api_server=http://api:7480
 api_token=orders-secret
+backup_directory=/shared/backups
+postgresql_package=postgresql-15
 database_password=%s
 ferryman_package=%s
 `, dir, harness.Password, deb(t))
@@ -55,7 +57,7 @@ ferryman_package=%s
 	}
 	return func(args ...string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), "ansible-playbook",
-			append([]string{"-i", dir + "/inventory", "../../configs/ansible/site.yml"}, args...)...)
+			append([]string{"-i", dir + "/inventory", "../../configs/ansible/" + name}, args...)...)
 		cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8", "ANSIBLE_HOME="+dir, "ANSIBLE_NOCOLOR=1",
 			"ANSIBLE_PIPELINING=1", "ANSIBLE_SSH_TRANSFER_METHOD=piped", "ANSIBLE_SSH_ARGS=-C")
 		out, err := cmd.CombinedOutput()
@@ -69,7 +71,7 @@ var recap = regexp.MustCompile(`(?m)^(n\d) +: ok=\d+ +changed=(\d+)`)
 func changedHosts(t *testing.T, out string) string {
 	t.Helper()
 	rows := recap.FindAllStringSubmatch(out, -1)
-	if len(rows) != 3 {
+	if len(rows) < 3 {
 		t.Fatalf("the output has no recap of three hosts:\n%s", out)
 	}
 	var changed []string
@@ -109,12 +111,36 @@ func converge(t *testing.T, play func(...string) (string, error), changed string
 // TestAnsibleCreatesNoClusterByMistake runs the playbook in check mode, and on one host of three.
 func TestAnsibleCreatesNoClusterByMistake(t *testing.T) {
 	s := newLabCluster(t)
-	play := s.playbook(t)
+	play := s.playbook(t, "site.yml", 3)
 	converge(t, play, "n1 n2 n3", "--check")
 	s.run(t, "n1", "test ! -e /usr/bin/ferryman")
 	if out, err := play("--limit", "n1"); err == nil || !strings.Contains(out, "not all of its hosts were checked") {
 		t.Fatalf("a run on one host of three did not refuse to create a cluster: %v\n%s", err, out)
 	}
+}
+
+// TestPostgreSQLWithAnsible reaches the cluster of docs/start/production.md, and adds a host to it.
+func TestPostgreSQLWithAnsible(t *testing.T) {
+	s := newLabCluster(t)
+	s.logUnitsOnFailure(t)
+	play := s.playbook(t, "postgresql.yml", 3)
+	s.run(t, "n3", "cd /; pg_ctlcluster 15 main status || pg_ctlcluster 15 main start; "+localPsql+"'create table kept ()'")
+	if out, err := play(); err == nil || !strings.Contains(out, "may have data") || !strings.Contains(out, "not all of its hosts") {
+		t.Fatalf("a host with data did not prevent the cluster: %v\n%s", err, out)
+	}
+	s.run(t, "n1", "test ! -e /etc/ferryman/agent.d/node.yaml; install -d -o postgres /shared/backups")
+	s.run(t, "n3", "cd /; "+localPsql+"'drop table kept'")
+	converge(t, play, "n1 n2 n3", "-v")
+	s.run(t, "n2", quickRollouts)
+	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
+	(&productionTest{labCluster: s}).awaitCleanReview(t)
+
+	s.ferryman(t, "n2", "desired set nodes=4")
+	converge(t, s.playbook(t, "postgresql.yml", 4), "n4")
+	s.run(t, "n4", `test -s /etc/ferryman/backup/encryption-key
+		python3 -c 'import urllib.request as u; u.urlopen("http://localhost:7442/metrics")'
+		python3 -c 'import socket; socket.create_connection(("localhost", 8008))'`)
+	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
 }
 
 // TestFleetWithAnsible installs one cluster with the Ansible role and another from the released
@@ -126,7 +152,7 @@ func TestFleetWithAnsible(t *testing.T) {
 		for f in api-server.yaml viewer-token tokens/*; do
 			secret=$(cat $f) && echo "$secret" | install -g ferryman -m 640 /dev/stdin $f
 		done && systemctl enable --now ferryman-api-server`)
-	play := s.playbook(t)
+	play := s.playbook(t, "site.yml", 3)
 
 	t.Run("released agent", func(t *testing.T) {
 		s.copy(t, "n4", "/srv/ferryman.deb", os.Getenv("FERRYMAN_RELEASED_DEB"))

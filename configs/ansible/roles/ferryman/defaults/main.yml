@@ -13,5 +13,9 @@ ferryman_package: ""
 # Settings of agent.yaml, such as source and database. The role supplies node and join.
 ferryman_config: {}
 
+# Flags for `ferryman quickstart`, such as [--engine, postgresql]. If there are any, that command
+# configures the database and passes on the secrets, and ferryman_config must not name an engine.
+ferryman_quickstart: []
+
 # Files for /etc/ferryman that only root and the agent may read, as name: content.
 ferryman_files: {}

@@ -4,26 +4,19 @@
   check_mode: false
   changed_when: false
 
-- name: Check for a certificate
-  ansible.builtin.command: ferryman join --check
-  register: ferryman_certificate
-  check_mode: false
-  changed_when: ferryman_certificate.rc == 5
-  failed_when: ferryman_certificate.rc not in [0, 5]
-  when: not (ansible_check_mode and ferryman_configured is changed)
-
 - name: Enrol the hosts that have no certificate
   when: not ansible_check_mode
   vars:
     checked: >-
-      {{ ferryman_hosts | map('extract', hostvars) | selectattr('ferryman_certificate.rc', 'defined')
+      {{ ferryman_hosts | map('extract', hostvars) | selectattr('ferryman_new', 'defined')
          | map(attribute='inventory_hostname') | list }}
     members: >-
-      {{ checked | map('extract', hostvars) | selectattr('ferryman_certificate.rc', 'eq', 0)
+      {{ checked | map('extract', hostvars) | rejectattr('ferryman_new')
          | map(attribute='inventory_hostname') | list }}
     newcomers: >-
-      {{ checked | map('extract', hostvars) | selectattr('ferryman_certificate.rc', 'eq', 5) | list | length }}
+      {{ checked | map('extract', hostvars) | selectattr('ferryman_new') | list | length }}
     sponsor: "{{ members | first | default(ferryman_hosts[0]) }}"
+    bootstraps: "{{ ferryman_certificate is changed and inventory_hostname == sponsor }}"
     joins: "{{ ferryman_certificate is changed and inventory_hostname != sponsor }}"
   block:
     # A host that was left out or did not respond may be a member, and a second cluster would
@@ -39,8 +32,13 @@
     - name: Bootstrap the cluster
       ansible.builtin.command:
         argv: [runuser, -u, "{{ ferryman_user.stdout }}", --, ferryman, init, "{{ ferryman_cluster }}"]
-      when: ferryman_certificate is changed and inventory_hostname == sponsor
+      when: bootstraps and not ferryman_quickstart
       changed_when: true
+
+    - name: Bootstrap the cluster with the quick start
+      ansible.builtin.import_tasks: quickstart.yml
+      vars: {quickstart_target: ["{{ ferryman_cluster }}", "--nodes={{ ferryman_hosts | length }}"]}
+      when: bootstraps and ferryman_quickstart | length > 0
 
     - name: Start the members' agents
       ansible.builtin.systemd: {name: ferryman, state: started, enabled: true}
@@ -48,7 +46,9 @@
 
     - name: Create a join token
       ansible.builtin.command:
-        argv: [ferryman, certs, token, --ttl, 10m, --timeout, 2m, --node, "{{ inventory_hostname }}"]
+        argv: >-
+          {{ ['ferryman', 'certs', 'token', '--ttl=10m', '--timeout=2m', '--node', inventory_hostname]
+             + (['--with-secrets'] if ferryman_quickstart else []) }}
       delegate_to: "{{ sponsor }}"
       register: ferryman_token
       when: joins
@@ -59,9 +59,14 @@
       ansible.builtin.command:
         argv: [runuser, -u, "{{ ferryman_user.stdout }}", --, ferryman, join]
         stdin: "{{ ferryman_token.stdout }}"
-      when: joins
+      when: joins and not ferryman_quickstart
       changed_when: true
       no_log: true
+
+    - name: Join the cluster with the quick start
+      ansible.builtin.import_tasks: quickstart.yml
+      vars: {quickstart_target: [--join, "{{ hostvars[sponsor].ferryman_address | default(sponsor) }}"]}
+      when: joins and ferryman_quickstart | length > 0
 
 - name: Start the agent
   ansible.builtin.systemd: {name: ferryman, state: started, enabled: true}

@@ -4,6 +4,12 @@
     fail_msg: Set ferryman_cluster, and put this host in the inventory group of that name.
     quiet: true
 
+- name: Check the flags of the quick start
+  ansible.builtin.assert:
+    that: ferryman_quickstart | select('match', '--(adopt|replace-data)') | list | length == 0
+    fail_msg: The role never adopts or replaces data; run `ferryman quickstart` on that host yourself.
+    quiet: true
+
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ ferryman_package }}"
@@ -27,5 +33,10 @@
   block:
     - name: Configure the host
       ansible.builtin.import_tasks: configure.yml
+    - name: Check the membership
+      ansible.builtin.import_tasks: member.yml
+    - name: Set up the host
+      ansible.builtin.import_tasks: setup.yml
+      when: not (ferryman_quickstart and ferryman_certificate is changed)
     - name: Bootstrap or join the cluster
       ansible.builtin.import_tasks: cluster.yml
