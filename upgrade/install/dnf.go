@@ -33,7 +33,10 @@ const (
 	dnfConfig = "/etc/dnf/dnf.conf"
 	// signed makes rpm require a signature by a known key, regardless of its configuration.
 	signed = "_pkgverify_level all"
-	header = `%{NAME} %{EPOCHNUM}:%{VERSION}-%{RELEASE} %{ARCH}\n`
+	// noUnshare disables a plugin of rpm 4.20 and later. It runs scripts in new namespaces, which
+	// the installer's unit forbids, so that every script would fail.
+	noUnshare = "__transaction_unshare %{nil}"
+	header    = `%{NAME} %{EPOCHNUM}:%{VERSION}-%{RELEASE} %{ARCH}\n`
 )
 
 // systemdSockets are the sockets through which systemd can be asked to start a service.
@@ -129,7 +132,7 @@ func (d Dnf) install(ctx context.Context, p model.Package, paths []string, own [
 	if err := d.rejectObsoletes(ctx, paths, own); err != nil {
 		return err
 	}
-	args := slices.Concat([]string{"--upgrade", "--oldpackage", "--replacepkgs", "--define", signed}, paths)
+	args := slices.Concat([]string{"--upgrade", "--oldpackage", "--replacepkgs", "--define", noUnshare, "--define", signed}, paths)
 	if _, err := run(ctx, d.Host, "", "rpm", append([]string{"--test"}, args...)...); err != nil || only {
 		return wrap(err, unresolvable)
 	}
