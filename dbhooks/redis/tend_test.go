@@ -80,6 +80,44 @@ func TestOverriddenParameterIsReported(t *testing.T) {
 	}
 }
 
+func TestSettingsThatARestartWouldChangeAreReported(t *testing.T) {
+	t.Parallel()
+	primary, replica := newPair(t)
+	advises := func(m *managed, want string) {
+		t.Helper()
+		e := redis.New(m.cfg) // as after a restart of the agent
+		defer e.Close()
+		_, _ = e.Status(t.Context())
+		if err := e.Tend(timeout(t)); err != nil {
+			t.Fatal(err)
+		}
+		in, _ := e.Status(t.Context())
+		_, got, _ := strings.Cut(fmt.Sprint(in.Advice), "the settings ")
+		if got, _, _ = strings.Cut(got, ";"); got != want || strings.Contains(fmt.Sprint(in.Advice), "hunter2") {
+			t.Errorf("advice: got %q; want the settings %q", in.Advice, want)
+		}
+	}
+	primary.do(model.OpConfigure, model.Args{Parameters: map[string]string{"maxmemory": "1gb", "notify-keyspace-events": "KEA"}})
+	at := primary.do(model.OpFence, model.Args{Epoch: 1})
+	replica.do(model.OpVerify, model.Args{History: at.History, Position: at.Position})
+	replica.do(model.OpPromote, model.Args{Epoch: 2})
+	advises(primary, "")
+	advises(replica, "")
+
+	primary.command("CONFIG SET maxmemory 2gb hz 20 slave-priority 7 cluster-announce-hostname hunter2")
+	advises(primary, "cluster-announce-hostname, hz, replica-priority")
+	primary.do(model.OpConfigure, model.Args{Parameters: map[string]string{"maxmemory": "1gb", "notify-keyspace-events": "KEA", "hz": "20"}})
+	primary.command("CONFIG SET replica-priority 100")
+	advises(primary, "cluster-announce-hostname")
+
+	replica.command("CONFIG SET maxmemory-policy allkeys-lru repl-backlog-size 77mb")
+	replica.command("CONFIG REWRITE")
+	advises(replica, "maxmemory-policy, repl-backlog-size")
+	replica.stop()
+	replica.start()
+	advises(replica, "")
+}
+
 func TestMovedDataDirectoryIsReported(t *testing.T) {
 	t.Parallel()
 	primary, _ := newPair(t)

@@ -30,10 +30,11 @@ type Watcher struct {
 	server *local.Server
 	config *serverconf.Manager
 
-	program    locked.Value[string] // the server's executable
-	overridden locked.Value[overridden]
-	tended     atomic.Bool // Tend has run, so this is the agent's engine
-	nextStart  locked.Value[startVerdict]
+	program     locked.Value[string] // the server's executable
+	overridden  locked.Value[overridden]
+	tended      atomic.Bool // Tend has run, so this is the agent's engine
+	nextStart   locked.Value[startVerdict]
+	startValues locked.Value[startValues]
 
 	servesReads atomic.Bool          // replica-serve-stale-data is known to be on
 	writable    atomic.Bool          // the server was last seen as a replica that accepts writes
@@ -52,18 +53,21 @@ const compareEvery = 30 * time.Second
 type overridden struct {
 	at                 time.Time
 	parameters, values map[string]string
-	warnings           []string
+	warnings, advice   []string
 	moved              string // a warning if the data directory was moved under the server
 
 	upstream         string   // the primary with which the users were compared
 	differs, unsaved []string // about users
 }
 
+// isRecent reports whether the result still applies. Nothing is compared during a pause.
+func (o overridden) isRecent() bool { return time.Since(o.at) < 2*compareEvery }
+
 // Warnings notes the settings that INFO shows, and returns the warnings for Status.
 func (w *Watcher) Warnings(in info.Fields) []string {
 	w.program.Store(in["executable"])
 	var all []string
-	if last := w.overridden.Load(); time.Since(last.at) < 2*compareEvery { // nothing is compared during a pause
+	if last := w.overridden.Load(); last.isRecent() {
 		all = slices.Concat(last.warnings, last.unsaved)
 		if last.moved != "" {
 			all = append(all, last.moved)
@@ -84,7 +88,7 @@ func (w *Watcher) Warnings(in info.Fields) []string {
 
 // Differs returns the differences from the primary that clients would see after a switchover.
 func (w *Watcher) Differs(in info.Fields) []string {
-	if last := w.overridden.Load(); time.Since(last.at) < 2*compareEvery && last.upstream == in.Upstream() {
+	if last := w.overridden.Load(); last.isRecent() && last.upstream == in.Upstream() {
 		return slices.Clone(last.differs)
 	}
 	return nil
@@ -129,7 +133,7 @@ func (w *Watcher) tendSettings(ctx context.Context, status func() model.Instance
 }
 
 // compareParameters updates the warnings about parameters that are not in effect and about users,
-// if that is due. It starts a temporary server only after a value has changed, or if the operator
+// if that is due. It starts a temporary server only after a start or a change, or if the operator
 // has defined users.
 func (w *Watcher) compareParameters(ctx context.Context, upstream string) error {
 	last := w.overridden.Load()
@@ -159,6 +163,7 @@ func (w *Watcher) compareParameters(ctx context.Context, upstream string) error 
 	} else {
 		now.upstream = upstream
 		now.differs, now.unsaved = w.compareUsers(ctx, c, now.parameters)
+		now.advice, _ = w.transientSettings(ctx, c, now.parameters) // Status reports the causes
 	}
 	if set, err := c.ConfigGet(ctx, "dir").Result(); err == nil && !files.Same(set["dir"], w.cfg.Dir) {
 		now.moved = fmt.Sprintf("the server's data directory %s was moved or deleted (it is now %q), so the "+

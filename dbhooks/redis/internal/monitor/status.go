@@ -123,6 +123,7 @@ func (m *Monitor) status(ctx context.Context, st datadir.State, out model.Instan
 	out.History, out.Position, out.Unproven = in.History(), in.Position(), model.Bytes(in.Number(info.Beyond))
 	out.Replicas, out.Blockers = in.Replicas()
 	out.Work, out.Warnings, out.Differs = m.persistence.Work(in), m.drift.Warnings(in), m.drift.Differs(in)
+	out.Advice = m.drift.Advice()
 	if in.Master() {
 		err = m.statusPrimary(ctx, db, st, in, &out)
 	} else {
