@@ -145,10 +145,14 @@ func (c *checker) database(d model.Document) {
 // certificateName matches a host name, which may begin with a wildcard.
 var certificateName = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*$`)
 
+// tlsParameters are those that database.tls.managed sets, in any engine.
+var tlsParameters = []string{"ssl", "ssl_cert_file", "ssl_key_file",
+	"tls-port", "tls-replication", "tls-auth-clients", "tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-ca-cert-dir"}
+
 func (c *checker) tls(db model.Database) {
 	const maxNames = 100
 	c.refuse(db.TLS.Managed && !builtin.Resolve(db.Engine).ManagedTLS, "database.tls.managed",
-		"this key requires database.engine to be postgresql")
+		"this key requires database.engine to be postgresql or redis")
 	c.refuse(len(db.TLS.Names) > 0 && !db.TLS.Managed, "database.tls.names", "this key requires database.tls.managed")
 	c.refuse(len(db.TLS.Names) > maxNames, "database.tls.names", "there may be at most %d names", maxNames)
 	for i, name := range db.TLS.Names {
@@ -156,7 +160,7 @@ func (c *checker) tls(db model.Database) {
 			"%q is neither a host name nor an IP address", short(name))
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
-		c.refuse(db.TLS.Managed && slices.Contains([]string{"ssl", "ssl_cert_file", "ssl_key_file"}, strings.ToLower(name)),
+		c.refuse(db.TLS.Managed && slices.Contains(tlsParameters, strings.ToLower(name)),
 			"database.parameters["+short(name)+"]", "database.tls.managed sets this parameter; remove one of the two")
 	}
 }

@@ -26,6 +26,8 @@ func Descriptor() engine.Descriptor {
 			return New(cfg), nil
 		},
 		SinglePrimary: true,
+		ManagedTLS:    true,
+		TLSOnly:       true,
 		Keys: []string{
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName, "sentinel_listen",
 		},

@@ -44,7 +44,7 @@
 // This package dispatches operations and plans a hand-back. The work is in internal/, where a
 // package imports only those listed before it:
 //
-//   - Formats and rules: option, acl, conf, rdb, binaries and info.
+//   - Formats and rules: option, acl, conf, certs, rdb, binaries and info.
 //   - The local server: session, aof, datadir, local, scratch, serverconf and serverlog.
 //   - Operations: persistence, drift, replication, role, check, pause, adoption and backup.
 //   - Status: monitor.

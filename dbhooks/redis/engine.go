@@ -12,6 +12,7 @@ import (
 	"ferryman/dbhooks/redis/internal/aof"
 	"ferryman/dbhooks/redis/internal/backup"
 	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/check"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/datadir"
@@ -95,7 +96,8 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) { return e.
 func (e *Engine) LastError(output string) string { return e.log.LastError(output) }
 
 // Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
-// rotated password, and looks for overridden parameters and an invalid configuration.
+// rotated password, renews the certificate, and looks for changed settings and an invalid
+// configuration.
 func (e *Engine) Tend(ctx context.Context) error { return e.drift.Tend(ctx, e.monitor.Last) }
 
 var ops = []model.Op{
@@ -118,6 +120,12 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	parameters, err := e.dir.Parameters()
 	if err != nil {
 		return dbhooks.Command{}, err
+	}
+	// A running server keeps its mode, or the agent could no longer connect.
+	if certs.CheckMode(e.cfg) == nil || !e.dialer.IsListening(ctx) {
+		if err := certs.PrepareStart(ctx, e.cfg); err != nil {
+			return dbhooks.Command{}, fmt.Errorf("redis: %w", err)
+		}
 	}
 	role := e.pause.Arguments(ctx, parameters) // reads the previous configuration file
 	if err := e.config.Write(parameters); err != nil {
@@ -168,6 +176,11 @@ func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Re
 	in, err := db.ReadInfo(ctx)
 	if err != nil {
 		return model.Result{}, err
+	}
+	if op == model.OpInitialise || op == model.OpFollow || op == model.OpClone {
+		if err := certs.CheckMode(e.cfg); err != nil {
+			return model.Result{}, err
+		}
 	}
 	if op == model.OpFollow || op == model.OpClone {
 		// The data can be compared with the source's only after they are loaded.

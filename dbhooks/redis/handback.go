@@ -16,10 +16,12 @@ import (
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/redis/internal/aof"
 	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/local"
 	"ferryman/dbhooks/redis/internal/pause"
+	"ferryman/internal/dbca"
 	"ferryman/internal/engines/handback"
 )
 
@@ -70,6 +72,9 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	} else if in["aof_enabled"] != "1" || e.dir.AOF.IsWritingInitial(in) {
 		p.Do("enable the AOF and wait until it is complete", e.persistence.CompleteAOF)
 	}
+	if certs.AreUsed(e.cfg) {
+		p.Do("renew the server's certificate until its CA expires", e.extendCertificate)
+	}
 	for i, d := range lines {
 		isFile := slices.Contains(conf.PathDirectives, d.Name) && d.Name != "loadmodule" && d.Name != "tls-ca-cert-dir"
 		if isFile && len(d.Args) == 1 {
@@ -89,9 +94,22 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	return nil
 }
 
+func (e *Engine) extendCertificate(ctx context.Context) error {
+	if err := certs.Renew(e.cfg, dbca.LongestLife); err != nil {
+		return err
+	}
+	db, err := e.server.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	return db.ReloadCertificates(ctx, e.cfg.Dir)
+}
+
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
-	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName}
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName,
+		certs.MarkerName}
 }
 
 // checkRoleToKeep fails if the server's current role is unsafe to keep once Ferryman is gone.

@@ -25,6 +25,7 @@ type managed struct {
 	admin    *goredis.Client
 	password atomic.Value // the content of the password file
 	stop     func()
+	members  []string // for inform
 }
 
 func newManaged(t *testing.T) *managed {

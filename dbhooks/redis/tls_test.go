@@ -94,6 +94,9 @@ func TestTLSRefusalIsNotAHang(t *testing.T) {
 			t.Errorf("%s: got %+v, %v; want a writable primary, and %q as the cause", what, in, err, cause)
 		}
 	}
+	if in := m.tended(); in.TLS == nil || !in.TLS.Ends.Equal(pair.Leaf.NotAfter) || in.TLS.Unverified || len(in.Advice) > 0 {
+		t.Errorf("got %+v, %q; want the expiry of the user's certificate, and no advice", in.TLS, in.Advice)
+	}
 	plain, badKey := cfg, cfg
 	plain.Extra, badKey.Extra = nil, maps.Clone(cfg.Extra)
 	badKey.Extra[redis.TLSKey] = cert

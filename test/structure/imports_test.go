@@ -178,10 +178,11 @@ var folders = []struct {
 	{rd + "option", nil},
 	{rd + "acl", nil},
 	{rd + "conf", []string{"model"}},
+	{rd + "certs", []string{"dbhooks", "internal/dbca", rd + "conf", rd + "option"}},
 	{rd + "rdb", []string{"model"}},
 	{rd + "binaries", []string{"model", "dbhooks"}},
 	{rd + "info", []string{"model", rd + "binaries", rd + "conf"}},
-	{rd + "session", []string{"model", "dbhooks", rd + "conf", rd + "info", rd + "option"}},
+	{rd + "session", []string{"model", "dbhooks", "internal/dbca", rd + "certs", rd + "conf", rd + "info", rd + "option"}},
 	{rd + "aof", []string{"model", "dbhooks", "internal/wait", rd + "conf", rd + "info", rd + "session"}},
 	{rd + "datadir", []string{
 		"model", "dbhooks", rd + "aof", rd + "binaries", rd + "conf", rd + "info", rd + "rdb",
@@ -189,6 +190,7 @@ var folders = []struct {
 	{rd + "local", []string{"model", "dbhooks", rd + "datadir", rd + "info", rd + "session"}},
 	{rd + "scratch", []string{"dbhooks", rd + "binaries", rd + "conf", rd + "session"}},
 	{rd + "serverconf", []string{
+		"internal/dbca", rd + "certs",
 		"model", "dbhooks", rd + "binaries", rd + "conf", rd + "datadir", rd + "local", rd + "option",
 		rd + "scratch", rd + "session",
 	}},
@@ -197,6 +199,7 @@ var folders = []struct {
 		"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "serverconf",
 	}},
 	{rd + "drift", []string{
+		"internal/dbca", rd + "certs",
 		"model", "dbhooks", rd + "acl", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "scratch",
 		rd + "serverconf", rd + "session",
 	}},
@@ -214,6 +217,7 @@ var folders = []struct {
 	}},
 	{rd + "pause", []string{"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "session"}},
 	{rd + "adoption", []string{
+		rd + "certs",
 		"model", "dbhooks", "internal/engines/engine", rd + "aof", rd + "binaries", rd + "conf", rd + "datadir",
 		rd + "info", rd + "local", rd + "option", rd + "serverconf", rd + "session",
 	}},
@@ -226,6 +230,7 @@ var folders = []struct {
 		rd + "pause", rd + "persistence", rd + "replication", rd + "serverlog", rd + "session",
 	}},
 	{"dbhooks/redis", []string{
+		"internal/dbca", rd + "certs",
 		"model", "dbhooks", "dbhooks/internal/keywriter", "internal/engines/engine", "internal/engines/handback",
 		rd + "adoption", rd + "aof", rd + "backup", rd + "binaries", rd + "check", rd + "conf", rd + "datadir",
 		rd + "drift", rd + "info", rd + "local", rd + "monitor", rd + "option", rd + "pause", rd + "persistence",
@@ -342,7 +347,7 @@ var folders = []struct {
 	{"agent/internal/desired/trust", []string{"model", "agent/config", "agent/runner", "agent/source"}},
 	{"agent/internal/fencing/guardctl", []string{
 		"model", "agent/config", "agent/guard", "agent/hooks", "agent/lease", "agent/rpc", "agent/sentinel",
-		"dbhooks", "internal/engines/database", "internal/engines/engine", "systemd",
+		"dbhooks", "internal/dbca", "internal/engines/database", "internal/engines/engine", "systemd",
 	}},
 	{"agent/internal/lifecycle/liveness", []string{"model", "agent/telemetry", "systemd"}},
 	{"agent/internal/members/peers", []string{"model", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},

@@ -48,6 +48,10 @@ type Descriptor struct {
 	StandbyCluster bool
 	// ManagedTLS is set if the engine uses dbhooks.ClusterInfo.TLS.
 	ManagedTLS bool
+	// TLSOnly is set if a server with ManagedTLS refuses plaintext. Its ClusterInfo.TLS is then
+	// empty instead of nil until the CA exists. The replicated state machine reads it, as it does
+	// ApplyDelay.
+	TLSOnly bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 

@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/hooks"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/internal/dbca"
 	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/engine"
 	"ferryman/systemd"
@@ -69,6 +70,9 @@ func New(cfg config.Config, db config.Database, version, databaseUnit string, un
 	}
 	if spec.Sentinel != "" {
 		spec.Cert, spec.Key = db.TLSCertFile, db.TLSKeyFile
+		if spec.Cert == "" && db.DataDir != "" { // without that file, a handshake fails
+			spec.Cert, spec.Key = dbca.ServerFile(db.DataDir), dbca.ServerFile(db.DataDir)
+		}
 	}
 	return &Controller{version: version, instance: cfg.Instance, spec: spec, units: units, databaseUnit: databaseUnit}
 }

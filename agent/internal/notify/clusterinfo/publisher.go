@@ -93,7 +93,9 @@ func (p *Publisher) Publish(ctx context.Context) {
 			info.SecondBackups = new(dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir))
 		}
 		info.Standby = standbySource(s, p.SecretsDir)
-		info.TLS = managedTLS(s, p.Self)
+		if info.TLS = managedTLS(s, p.Self); info.TLS == nil && s.TLSPolicy().Managed && builtin.Get(db.Engine).TLSOnly {
+			info.TLS = &dbhooks.ManagedTLS{} // the server must not start in plaintext meanwhile
+		}
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays

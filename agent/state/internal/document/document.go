@@ -35,7 +35,7 @@ func Accept(tx *txn.Tx, n model.Accepted) error {
 		return txn.Refuse("the desired state expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))
 	}
 	if err := cmp.Or(checkSupported(tx, d), topology.CheckRoles(tx, d), checkGeneration(tx, d.Generation), checkChange(tx, d),
-		topology.CheckRoleReleases(tx, n), checkRunningReleases(tx, n)); err != nil {
+		checkTLSChange(tx.State, d), topology.CheckRoleReleases(tx, n), checkRunningReleases(tx, n)); err != nil {
 		return err
 	}
 	if d.Generation == 0 { // it gets the next number
@@ -142,6 +142,21 @@ func checkChange(tx *txn.Tx, d model.Document) error {
 				"and without release %s, then publish generation %d with the corrected release",
 				key, d.Generation, key, d.Generation+1)
 		}
+	}
+	return nil
+}
+
+// checkTLSChange refuses to switch running servers between plaintext and TLS if they cannot offer
+// both, because that would lock out their clients and replicas.
+func checkTLSChange(s model.State, d model.Document) error {
+	if s.Accepted == nil || !s.Initialised || d.Database.TLS.Managed == s.TLSPolicy().Managed ||
+		s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped && s.Unmanaged == nil {
+		return nil
+	}
+	if engine := builtin.Resolve(cmp.Or(d.Database.Engine, s.Accepted.Document.Database.Engine)); engine.TLSOnly {
+		return txn.Refuse("database.tls.managed can change only while the cluster is stopped, because %s cannot serve "+
+			"TLS and plaintext on one port; first run `ferryman desired set stopped=true --wait`, as docs/%s/tls.md "+
+			"describes", engine.Title, engine.Name)
 	}
 	return nil
 }

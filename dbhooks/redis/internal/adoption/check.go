@@ -15,6 +15,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/local"
@@ -64,6 +65,10 @@ func (k *Checker) Check(ctx context.Context, db *local.Conn, in info.Fields) (*m
 	}
 	if in["cluster_enabled"] == "1" {
 		wrong("the server is part of a Redis Cluster, which manages its own failover")
+	}
+	if certs.AreWanted(k.cfg) && !certs.AreUsed(k.cfg) {
+		wrong("the server does not use TLS, and database.tls.managed would lock its clients out; remove that " +
+			"key, and see docs/redis/tls.md for turning it on later")
 	}
 	others, err := k.otherManagers(ctx, db)
 	if err != nil {

@@ -35,6 +35,7 @@ type Watcher struct {
 	tended      atomic.Bool // Tend has run, so this is the agent's engine
 	nextStart   locked.Value[startVerdict]
 	startValues locked.Value[startValues]
+	tls         locked.Value[tlsVerdict]
 
 	servesReads atomic.Bool          // replica-serve-stale-data is known to be on
 	writable    atomic.Bool          // the server was last seen as a replica that accepts writes
@@ -106,7 +107,7 @@ func (w *Watcher) ForgetWrites() {
 
 // Tend implements redis.Engine.Tend. status returns the last observation.
 func (w *Watcher) Tend(ctx context.Context, status func() model.Instance) error {
-	return errors.Join(w.tendReads(ctx, status()), w.tendSettings(ctx, status))
+	return errors.Join(w.tendReads(ctx, status()), w.tendTLS(ctx, status()), w.tendSettings(ctx, status))
 }
 
 func (w *Watcher) tendSettings(ctx context.Context, status func() model.Instance) error {

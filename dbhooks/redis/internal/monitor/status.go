@@ -145,6 +145,7 @@ func (m *Monitor) status(ctx context.Context, st datadir.State, out model.Instan
 	if err != nil {
 		out.Healthy, out.Reason = false, err.Error()
 	}
+	m.drift.DescribeTLS(&out)
 	m.drift.DescribeNextStart(ctx, in["executable"], &out)
 	return m.rememberStatus(out, closed)
 }

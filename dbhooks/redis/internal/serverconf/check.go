@@ -12,10 +12,12 @@ import (
 	"strings"
 
 	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/option"
 	"ferryman/dbhooks/redis/internal/scratch"
 	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/internal/dbca"
 	"ferryman/model"
 )
 
@@ -43,6 +45,9 @@ func (m *Manager) check(ctx context.Context, program string, parameters map[stri
 	}
 	if program == "" {
 		return nil, nil
+	}
+	if certs.AreUsed(m.cfg) {
+		_ = certs.Renew(m.cfg, dbca.ServerLife) // as the start will; the trial shows what is left
 	}
 	wrong, err := scratch.Trial(ctx, m.cfg, program, lines, m.whyLoginFails)
 	switch {
@@ -78,7 +83,7 @@ func (m *Manager) unsafeLines(lines []conf.Directive) []conf.Change {
 		wrong = append(wrong, conf.Change{At: d.At, Line: d.String(), Why: why, Refused: true})
 	}
 	_, port, _ := net.SplitHostPort(m.cfg.Bind())
-	if d, ok := conf.Last(lines, "tls-port"); ok && m.cfg.Extra[option.TLSCA] == "" && d.Value() == port {
+	if d, ok := conf.Last(lines, "tls-port"); ok && d.Value() == port && m.cfg.Extra[option.TLSCA] == "" && !certs.AreUsed(m.cfg) {
 		refuse(d, "database.address uses the TLS port (tls-port), so the agent and the replicas must "+
 			"connect with TLS; set database.tls_ca_file")
 	}

@@ -16,6 +16,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/local"
@@ -145,11 +146,13 @@ func (m *Manager) managedDirectives(earlier []conf.Directive) ([]conf.Directive,
 	var ours []conf.Directive
 	set := func(name string, args ...string) { ours = append(ours, conf.Directive{Name: name, Args: args}) }
 	set("bind", addresses(host, earlier)...)
-	if m.cfg.Extra[option.TLSCA] == "" {
+	if managed := certs.AreUsed(m.cfg); !managed && m.cfg.Extra[option.TLSCA] == "" {
 		set("port", port)
 	} else {
 		plain := "0"
-		if d, ok := conf.Last(earlier, "port"); ok && d.Value() != port {
+		if managed {
+			ours = append(ours, certs.Directives(m.cfg.Dir)...)
+		} else if d, ok := conf.Last(earlier, "port"); ok && d.Value() != port {
 			plain = d.Value()
 		}
 		set("port", plain)

@@ -3,17 +3,15 @@ package session
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman/dbhooks"
@@ -27,7 +25,8 @@ import (
 type Dialer struct {
 	cfg dbhooks.Config
 
-	passwords sync.Map // the password that each address accepted last
+	passwords  sync.Map    // the password that each address accepted last
+	managedTLS atomic.Bool // the last result of certs.ReadMarker
 }
 
 func New(cfg dbhooks.Config) *Dialer {
@@ -66,7 +65,7 @@ func (d *Dialer) ConnectWith(ctx context.Context, addr, password string) (*Clien
 	if err != nil {
 		return nil, err
 	}
-	if d.cfg.Extra[option.TLSCA] != "" && network == "tcp" {
+	if network == "tcp" && d.UsesTLS() {
 		secured, err := d.handshake(ctx, conn, addr)
 		if err != nil {
 			conn.Close()
@@ -79,41 +78,6 @@ func (d *Dialer) ConnectWith(ctx context.Context, addr, password string) (*Clien
 		c.amend = d.nameSource
 	}
 	return c, nil
-}
-
-// handshakeError is a failure to set up TLS on a connection that was established.
-type handshakeError struct{ error }
-
-func (e handshakeError) Unwrap() error { return e.error }
-
-// handshake performs a TLS handshake on conn. It reads the files each time, so that a renewed
-// certificate takes effect immediately.
-func (d *Dialer) handshake(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
-	extra := d.cfg.Extra
-	raw, err := os.ReadFile(extra[option.TLSCA])
-	if err != nil {
-		return nil, fmt.Errorf("database.tls_ca_file: %w", err)
-	}
-	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		return nil, err
-	}
-	cfg := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: cmp.Or(extra[option.TLSServerName], host), MinVersion: tls.VersionTLS12}
-	if !cfg.RootCAs.AppendCertsFromPEM(raw) {
-		return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[option.TLSCA])
-	}
-	if extra[option.TLSCert] != "" {
-		own, err := tls.LoadX509KeyPair(extra[option.TLSCert], extra[option.TLSKey])
-		if err != nil {
-			return nil, fmt.Errorf("database.tls_cert_file and tls_key_file: %w", err)
-		}
-		cfg.Certificates = []tls.Certificate{own}
-	}
-	secured := tls.Client(conn, cfg)
-	if err := secured.HandshakeContext(ctx); err != nil {
-		return nil, fmt.Errorf("TLS with %s: %w", addr, err)
-	}
-	return secured, nil
 }
 
 // SourceHost returns the host for REPLICAOF: host, or its last known IP address if DNS is failing.
@@ -160,6 +124,15 @@ func (d *Dialer) Responds(ctx context.Context) bool {
 	var reply [1]byte
 	_, err = io.ReadFull(c.conn, reply[:])
 	return err == nil && reply[0] == '-'
+}
+
+// IsListening reports whether a process accepts connections at the server's own address.
+func (d *Dialer) IsListening(ctx context.Context) bool {
+	conn, err := hostname.Dial(ctx, "tcp", d.cfg.Bind())
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
 }
 
 // CheckBehindProxy returns an error if the agent connects through a forwarded address and nothing

@@ -18,7 +18,7 @@ func certsDatabaseCACommand() *cobra.Command {
 	var k cli.Console
 	var create, rotate, confirm bool
 	c := &cobra.Command{Use: "database-ca", Short: "Print or rotate the CA with which clients verify the databases", Args: cobra.NoArgs,
-		Long: `Print the certificates that clients need for sslmode=verify-full. They stay the same through
+		Long: `Print the certificates that clients need to verify the servers. They stay the same through
 failovers and renewals. --create creates them before database.tls.managed is set, so that clients
 can get them first.
 
@@ -34,7 +34,7 @@ file and you pass --confirm. The servers then get certificates from the new CA.`
 				switch missing := r.State.DatabaseCA == nil && !r.State.TLSPolicy().Managed; {
 				case err != nil:
 				case missing && !create:
-					err = errors.New("the cluster has no database CA; pass --create, and see docs/postgresql/tls.md")
+					err = errors.New("the cluster has no database CA; pass --create, and see docs/postgresql/tls.md or docs/redis/tls.md")
 				case missing || rotate:
 					err = k.Submit(c, client, model.Request{Kind: model.RequestRotateCA})
 				case confirm:

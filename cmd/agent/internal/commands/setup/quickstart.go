@@ -77,6 +77,7 @@ sudo ferryman quickstart cache --instance cache --port 7441 --unit redis-server`
 	f.StringVar(&q.tokenFile, "token-file", "", "file that contains the join token (default: standard input)")
 	f.IntVar(&q.Nodes, "nodes", 3, "number of database nodes of a new cluster")
 	f.StringVar(&q.desiredFile, "desired", "", "`file` with the desired state of a new cluster; required for NDB Cluster")
+	f.BoolVar(&q.TLS, "tls", false, "Redis: accept only TLS, with certificates that Ferryman issues; PostgreSQL gets them anyway")
 	f.StringVar(&q.Name, "name", "", "name of this node (default: the host name)")
 	f.StringVar(&q.Address, "address", "", "name or IP address by which the other hosts reach this one (default: detected)")
 	f.Uint16Var(&q.Port, "port", 0, "port on which the agents reach this one; each instance needs its own (default: 7440)")
@@ -106,8 +107,10 @@ func (q *quickStart) checkUsage() error {
 	switch joins := q.join != ""; {
 	case joins == (q.Cluster != ""):
 		return cli.Usage("name a new cluster, or pass --join HOST")
-	case joins && (changed("nodes") || changed("desired") || q.Adopt):
-		return cli.Usage("--nodes, --desired and --adopt are for the first host only")
+	case joins && (changed("nodes") || changed("desired") || q.Adopt || q.TLS):
+		return cli.Usage("--nodes, --desired, --tls and --adopt are for the first host only")
+	case q.TLS && q.Adopt:
+		return cli.Usage("--tls cannot be combined with --adopt, which keeps the server as it is; set database.tls.managed later")
 	case !joins && (q.witness || changed("token-file")):
 		return cli.Usage("--witness and --token-file need --join")
 	case changed("nodes") && changed("desired"):
@@ -205,7 +208,7 @@ func (q *quickStart) isEnrolled() (bool, error) {
 	}
 	cli.Say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
 	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness",
-		"replace-data", "health-listen", "telemetry-listen", "backup-directory"} {
+		"tls", "replace-data", "health-listen", "telemetry-listen", "backup-directory"} {
 		if q.cmd.Flags().Changed(flag) {
 			cli.Say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
 		}

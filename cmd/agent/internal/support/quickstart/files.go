@@ -171,7 +171,7 @@ func (p *planner) firstDesiredState() []byte {
 	}
 	text := fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
 		p.Cluster, p.Nodes, p.Engine.Name, mode)
-	if p.Engine.ManagedTLS && !p.Adopt {
+	if p.TLS || p.Engine.ManagedTLS && !p.Engine.TLSOnly && !p.Adopt {
 		text = append(text, "  tls:\n    managed: true\n"...)
 	}
 	if p.Engine.SizeFor != nil && !p.Adopt && p.Memory > 0 {

@@ -55,6 +55,8 @@ type Request struct {
 	Cluster string
 	Nodes   int
 	Desired []byte
+	// TLS asks for database.tls.managed.
+	TLS bool
 
 	// Invitation and Token are set for joining a cluster.
 	Invitation *rpc.Invitation
@@ -284,6 +286,9 @@ func (p *planner) addConfiguration() error {
 }
 
 func (p *planner) addDesiredState() error {
+	if p.TLS && (!p.Engine.ManagedTLS || p.Base.Source.URL != "") {
+		return fmt.Errorf("%w: --tls does not apply to this engine, or to a desired state from source.url", model.ErrInvalid)
+	}
 	if p.Invitation != nil || p.Base.Source.URL != "" && p.Desired == nil {
 		return nil
 	}
@@ -313,6 +318,8 @@ func (p *planner) addDesiredState() error {
 	case doc.Cluster != "" && doc.Cluster != p.Cluster || doc.Database.Engine != "" && doc.Database.Engine != p.Engine.Name:
 		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", model.ErrInvalid,
 			doc.Cluster, doc.Database.Engine, p.Cluster, p.Engine.Name)
+	case p.TLS && !doc.Database.TLS.Managed:
+		return fmt.Errorf("%w: --tls has no effect on a desired state that exists; set database.tls.managed in it", model.ErrInvalid)
 	case existing != nil:
 		p.add(nothing, "keep the desired state in %s, with %d nodes", path, doc.Nodes)
 	case p.Desired != nil:

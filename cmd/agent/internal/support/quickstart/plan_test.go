@@ -145,6 +145,10 @@ func TestPlan(t *testing.T) {
 	}{
 		"unused": {request: Request{Content: holding(engine.UnusedDatabase)},
 			want: "database-password of \"postgres\"\nmode: automatic\nsystemctl stop\n/srv/pg <\ninit orders\npackages of \"\": postgresql-15"},
+		"plaintext by default": {choice: Choice{Engine: "redis"}, want: "engine: redis", not: "managed"},
+		"TLS on request":       {choice: Choice{Engine: "redis"}, request: Request{TLS: true}, want: "managed: true"},
+		"TLS and a desired state": {choice: Choice{Engine: "redis"}, request: Request{TLS: true, Desired: []byte("nodes: 3")},
+			want: "--tls has no effect", not: "systemctl"},
 		"data":                     {request: Request{Content: holding(engine.PrimaryData)}, want: "pass --adopt", not: "systemctl"},
 		"adopted":                  {request: Request{Content: holding(engine.PrimaryData), Adopt: true}, want: "mode: manual", not: "systemctl stop\nmv "},
 		"replaced":                 {request: Request{Content: holding(engine.PrimaryData), ReplaceData: true}, want: "as \"postgres\": sh -c for path"},

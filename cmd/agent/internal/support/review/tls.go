@@ -1,6 +1,7 @@
 package review
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +14,13 @@ import (
 const certificateWarning = 30 * 24 * time.Hour
 
 func (r *reviewer) reviewTLS() {
-	remedy, renew := "turn on database.tls.managed, as docs/postgresql/tls.md describes", "replace it, and reload the database"
+	engine := r.doc.Database.Engine
+	for _, m := range r.members() {
+		for _, svc := range m.Services {
+			engine = cmp.Or(engine, svc.Engine)
+		}
+	}
+	remedy, renew := "turn on database.tls.managed, as docs/"+engine+"/tls.md describes", "replace it, and reload the database"
 	switch {
 	case r.State.Standby != nil:
 		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"

@@ -1,0 +1,125 @@
+package drift
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/redis/internal/certs"
+	"ferryman/dbhooks/redis/internal/option"
+	"ferryman/internal/dbca"
+	"ferryman/model"
+)
+
+const handshakeTimeout = 2 * time.Second
+
+// tlsVerdict is what is known about the server's encryption.
+type tlsVerdict struct {
+	inputs   string           // nothing is examined until they change
+	loaded   string           // the stamp of the files that the server has loaded
+	status   *model.TLSStatus // Unverified is set whatever the role
+	warnings []string
+}
+
+// DescribeTLS adds the server's encryption to out, which has its role.
+func (w *Watcher) DescribeTLS(out *model.Instance) {
+	v := w.tls.Load()
+	if out.Warnings = append(out.Warnings, v.warnings...); v.status != nil {
+		out.TLS = new(*v.status)
+		out.TLS.Unverified = out.TLS.Unverified && out.Following != ""
+	}
+}
+
+// tendTLS renews and reloads the certificate, and finds out which one the server presents. That
+// takes a connection, so it is done only after a change, and once a minute.
+func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
+	dir, v := w.cfg.Dir, w.tls.Load()
+	inputs := fmt.Sprint(last.PID, last.Streaming, time.Now().Minute(), files.Stamp(filepath.Join(dir, dbhooks.ClusterInfoFile),
+		certs.Marker(dir), certs.TrustFile(dir), dbca.ServerFile(dir)))
+	if inputs == v.inputs {
+		return nil
+	}
+	cluster, err := dbhooks.ReadClusterInfo(dir)
+	if err != nil {
+		return err
+	}
+	v.warnings = nil
+	switch {
+	case cluster.TLS != nil && w.cfg.Extra[option.TLSCA] != "":
+		v.warnings = []string{"database.tls.managed has no effect on this node, because its agent has " +
+			"database.tls_ca_file; remove one of the two"}
+	case cluster.TLS != nil && certs.AreUsed(w.cfg):
+		// The agent reports a missing key. A new CA must be loaded even then.
+		if err = certs.Renew(w.cfg, dbca.ServerLife); err != nil && !errors.Is(err, dbca.ErrNoKey) {
+			v.warnings = []string{fmt.Sprintf("the server's certificate cannot be renewed: %v; fix that before it expires", err)}
+		}
+		if failed := w.reloadCertificates(ctx, &v); failed != nil {
+			err = failed
+			if last.Version != "" {
+				v.warnings = append(v.warnings, fmt.Sprintf("the server has not loaded its current certificates: %v", err))
+			}
+		}
+	}
+	if status, failed := w.observeTLS(ctx, cluster.TLS); failed == nil {
+		v.status = &status
+	} else if !w.dialer.UsesTLS() {
+		v.status = &model.TLSStatus{Unverified: true}
+	} else if v.status == nil || v.loaded != w.tls.Load().loaded {
+		inputs = "" // the cluster waits for the result
+	}
+	if wrong := certs.CheckMode(w.cfg); wrong != nil {
+		v.warnings = append(v.warnings, wrong.Error())
+	}
+	if v.inputs = inputs; err != nil {
+		v.inputs = ""
+	}
+	w.tls.Store(v)
+	return err
+}
+
+func (w *Watcher) reloadCertificates(ctx context.Context, v *tlsVerdict) error {
+	stamp := files.Stamp(certs.TrustFile(w.cfg.Dir), dbca.ServerFile(w.cfg.Dir))
+	if stamp == v.loaded {
+		return nil
+	}
+	db, err := w.server.Session(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if err = db.ReloadCertificates(ctx, w.cfg.Dir); err == nil {
+		v.loaded = stamp
+	}
+	return err
+}
+
+func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (status model.TLSStatus, err error) {
+	if managed == nil && !w.dialer.UsesTLS() {
+		return model.TLSStatus{Unverified: true}, nil
+	}
+	bounded, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	certificate, err := w.dialer.ServerCertificate(bounded)
+	if err != nil {
+		return status, err
+	}
+	status.Ends = certificate.NotAfter
+	if host, _, _ := net.SplitHostPort(w.cfg.Address); managed != nil {
+		status.Issuer = dbca.Issuer(certificate, host, managed.Trusted, time.Now())
+	}
+	if status.Issuer != "" && !w.dialer.UsesTLS() { // the marker was deleted under the server
+		return status, certs.SetMarker(w.cfg.Dir, true)
+	}
+	// A replica that uses TLS always verifies its primary's certificate.
+	if c := w.server.ShareConnection(ctx); c != nil {
+		defer c.Close()
+		set, _ := c.ConfigGet(ctx, "tls-replication").Result()
+		status.Unverified = set["tls-replication"] == "no"
+	}
+	return status, nil
+}
