@@ -131,9 +131,13 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	if err := e.config.Write(parameters); err != nil {
 		return dbhooks.Command{}, fmt.Errorf("redis: cannot generate the configuration: %w", err)
 	}
+	file, err := e.pause.ConfigFile(role)
+	if err != nil { // a full disk; the repair restarts the server if it has to replicate later
+		file, role = filepath.Join(e.cfg.Dir, conf.FileName), append(role, "--tls-replication", "no")
+	}
 	log, bind := e.log.Arguments(e.defaultLog()), e.config.BindArguments(ctx, parameters)
 	return dbhooks.Command{
-		Exec: slices.Concat([]string{program, filepath.Join(e.cfg.Dir, conf.FileName)}, log, bind, role),
+		Exec: slices.Concat([]string{program, file}, log, bind, role),
 		Env:  dbhooks.InheritEnvironment(os.Environ(), binaries.Environment),
 		Dir:  e.cfg.Dir,
 	}, nil

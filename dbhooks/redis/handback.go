@@ -109,7 +109,7 @@ func (e *Engine) extendCertificate(ctx context.Context) error {
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
 	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName,
-		certs.MarkerName}
+		certs.MarkerName, conf.PrimaryFileName}
 }
 
 // checkRoleToKeep fails if the server's current role is unsafe to keep once Ferryman is gone.

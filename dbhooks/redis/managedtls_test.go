@@ -163,6 +163,9 @@ func TestManagedTLS(t *testing.T) {
 	primary.inform(paused)
 	primary.start()
 	primary.connectTrusting(next, "")
+	primary.await(func(in model.Instance) bool { // it must outlive two rounds of its replication timer
+		return in.Writable && !regexp.MustCompile(`uptime_in_seconds:[0-2]\r`).MatchString(primary.command("INFO server"))
+	})
 	primary.inform(renamed)
 	primary.do(model.OpPromote, model.Args{Epoch: 3})
 	follow.Epoch = 3

@@ -10,6 +10,9 @@ const (
 // Redis keeps this setting for the life of the process, and uses it only in cluster mode.
 const OriginSetting = "cluster-announce-ip"
 
+// PrimaryFileName replaces FileName for a primary with TLS that starts during a pause.
+const PrimaryFileName = "ferryman-paused-primary.conf"
+
 // Values that Ferryman relies on.
 const (
 	FileName   = "ferryman.conf" // the generated configuration, in the data directory

@@ -105,5 +105,6 @@ func isExplained(name, now string, in info.Fields, lines []conf.Directive) bool 
 	case slices.Contains(conf.PathDirectives, name) && now != "" && !filepath.IsAbs(now):
 		return true
 	}
-	return isPreset && filepath.Base(in["config_file"]) != conf.FileName // an adopted server
+	file := filepath.Base(in["config_file"])
+	return isPreset && file != conf.FileName && file != conf.PrimaryFileName // an adopted server
 }

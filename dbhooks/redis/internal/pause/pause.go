@@ -76,18 +76,41 @@ func (r *Recorder) lastRole(st datadir.State, cluster dbhooks.ClusterInfo) Role 
 		role = Role{Epoch: st.Epoch, Primary: primary, From: st.From}
 	}
 	changed := func(name string) time.Time { return files.ModTime(filepath.Join(r.cfg.Dir, name)) }
-	at := changed(conf.FileName)
+	config := conf.FileName
+	if changed(conf.PrimaryFileName).After(changed(config)) {
+		config = conf.PrimaryFileName
+	}
+	at := changed(config)
 	if role.Final || at.Before(changed(FileName)) || at.Before(changed(dbhooks.ClusterInfoFile)) {
 		return role
 	}
 	// The generated file names a placeholder primary; any other comes from CONFIG REWRITE.
-	if lines, err := conf.Read(filepath.Join(r.cfg.Dir, conf.FileName)); err == nil && len(lines) > 0 {
+	if lines, err := conf.Read(filepath.Join(r.cfg.Dir, config)); err == nil && len(lines) > 0 {
 		d, replica := conf.Last(lines, "replicaof")
 		if !slices.Equal(d.Args, []string{conf.NobodyHost, conf.NobodyPort}) {
 			role.Primary = !replica
 		}
 	}
 	return role
+}
+
+var asPrimary = []string{"--replicaof", "no", "one"}
+
+// ConfigFile returns the file for a start with the result of Arguments. A server that is told
+// "replicaof no one" after another replicaof keeps connecting to no host, and with TLS that crashes
+// Redis 8 and Valkey. Such a primary gets a copy of the generated file without that line.
+func (r *Recorder) ConfigFile(args []string) (string, error) {
+	usual, own := filepath.Join(r.cfg.Dir, conf.FileName), filepath.Join(r.cfg.Dir, conf.PrimaryFileName)
+	if len(args) < len(asPrimary) || !slices.Equal(args[:len(asPrimary)], asPrimary) || !r.dialer.UsesTLS() {
+		_ = os.Remove(own) // usually absent
+		return usual, nil
+	}
+	lines, err := conf.Read(usual)
+	if err != nil {
+		return "", err
+	}
+	lines = slices.DeleteFunc(lines, func(d conf.Directive) bool { return d.Name == "replicaof" })
+	return own, files.Ensure(own, conf.Render(lines), 0o600)
 }
 
 // Arguments make a server that starts during a pause resume its role, since no agent will
@@ -113,7 +136,7 @@ func (r *Recorder) Arguments(ctx context.Context, parameters map[string]string) 
 	switch host, port, err := net.SplitHostPort(role.From); {
 	// An empty primary would empty its replicas.
 	case role.Primary && r.dir.HasFiles() && !r.dialer.AnotherPrimary(ctx, cluster.Members):
-		args = []string{"--replicaof", "no", "one"}
+		args = slices.Clone(asPrimary)
 		if end, ok := r.dir.AOF.Reached(log); ok && end.Place == snapshot && aof.Wanted(parameters) {
 			return append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
 		}
