@@ -199,7 +199,7 @@ var folders = []struct {
 		"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "serverconf",
 	}},
 	{rd + "drift", []string{
-		"internal/dbca", rd + "certs",
+		"internal/dbca", rd + "certs", rd + "option",
 		"model", "dbhooks", rd + "acl", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "scratch",
 		rd + "serverconf", rd + "session",
 	}},
