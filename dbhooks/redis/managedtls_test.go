@@ -118,7 +118,7 @@ func TestManagedTLS(t *testing.T) {
 	replica.do(model.OpFollow, follow)
 	settle := func() {
 		for _, m := range both {
-			m.await(func(in model.Instance) bool { return in.Healthy && in.Work == nil })
+			m.await(func(in model.Instance) bool { return in.Healthy && in.Work == nil && len(in.Blockers) == 0 })
 		}
 	}
 	settle()
@@ -166,10 +166,10 @@ func TestManagedTLS(t *testing.T) {
 	primary.await(func(in model.Instance) bool { // it must outlive two rounds of its replication timer
 		return in.Writable && !regexp.MustCompile(`uptime_in_seconds:[0-2]\r`).MatchString(primary.command("INFO server"))
 	})
+	replica.await(func(in model.Instance) bool { return in.Streaming }) // it resyncs by itself
 	primary.inform(renamed)
 	primary.do(model.OpPromote, model.Args{Epoch: 3})
 	follow.Epoch = 3
-	replica.do(model.OpClone, model.Args{From: follow.From}) // the primary has loaded its AOF
 	replica.do(model.OpFollow, follow)
 	settle()
 
