@@ -89,6 +89,7 @@ func runRedisGuideOnDebian13(t *testing.T, product string, create []string) {
 	labHosts = without(all, spareHost)
 	t.Cleanup(func() { labHosts = all })
 	s.logUnitsOnFailure(t)
+	s.onAll(t, "pg_dropcluster --stop 17 main") // or quickstart would ask which database is meant
 	s.createByGuide(t, create)
 	s.run(t, "n3", create[3])
 	password := s.generatedPassword(t)
