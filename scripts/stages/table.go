@@ -209,6 +209,8 @@ var table = []stage{
 	{name: "Redis on hosts", covers: redisCode + hostCode, suite: hosts(3), split: true, needs: "s3",
 		tests: "RedisGuide QuickStartAdoptsRedis RedisAdoptionUnderWrites RedisBackupsOnHosts"},
 	{name: "Redis TLS on hosts", covers: redisCode + "dbca|secrets", suite: hosts(3), tests: "RedisTLSGuide"},
+	{name: "Redis on Debian 13", covers: redisCode + hostCode, suite: trixieHosts, split: true,
+		tests: "RedisGuideOnDebian13 ValkeyGuideOnDebian13"},
 	{name: "Redis turns on hosts", covers: redisCode + turnCode, suite: hosts(3), tests: "RedisHostsTakeTurns"},
 	{name: "Redis host faults", covers: redisCode + failoverCode, suite: hosts(3), tests: "RedisRandom",
 		env: hostFaults + ",lose-packets,force-failover"},

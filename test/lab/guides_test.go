@@ -73,6 +73,37 @@ func TestRedisGuide(t *testing.T) {
 	s.onAll(t, "grep -qF '"+password+"' /etc/redis/redis.conf")
 }
 
+func TestRedisGuideOnDebian13(t *testing.T) {
+	create := guideBlocks(t, "redis/getting-started.md", "New cluster")
+	runRedisGuideOnDebian13(t, "redis", create)
+}
+
+func TestValkeyGuideOnDebian13(t *testing.T) {
+	create, own := guideBlocks(t, "redis/getting-started.md", "New cluster"), guideBlocks(t, "redis/getting-started.md", "Valkey")
+	runRedisGuideOnDebian13(t, "valkey", []string{own[0], create[1], create[2], own[1]})
+}
+
+// The image has one build of each product, so the rollout is to the version that is installed.
+func runRedisGuideOnDebian13(t *testing.T, product string, create []string) {
+	s, all := newLabCluster(t), labHosts
+	labHosts = without(all, spareHost)
+	t.Cleanup(func() { labHosts = all })
+	s.logUnitsOnFailure(t)
+	s.onAll(t, "pg_dropcluster --stop 17 main") // or quickstart would ask which database is meant
+	s.createByGuide(t, create)
+	s.run(t, "n3", create[3])
+	password := s.generatedPassword(t)
+	c := &handBackTest{labCluster: s, unit: product + "-server", open: openRedisRows(6379, password)}
+	c.startWrites(t)
+	s.run(t, "n2", quickRollouts)
+	if review := s.run(t, "n3", "ferryman review 2>&1 || true"); strings.Contains(review, "a restart would") {
+		t.Errorf("the review reports a setting that nobody has changed:\n%s", review)
+	}
+	version := strings.TrimPrefix(s.run(t, "n1", "dpkg-query -W -f '${Version}' "+c.unit), "5:")
+	c.upgradeAndRemove(t, strings.Replace(guideBlocks(t, "redis/getting-started.md", "Upgrading")[0], "7.0.15-1~deb12u10", version, 1))
+	s.onAll(t, fmt.Sprintf("grep -qF '%s' /etc/%s/%[2]s.conf", password, product))
+}
+
 // createByGuide runs the blocks for every host, for the first host, and for the others.
 func (s labCluster) createByGuide(t *testing.T, blocks []string) {
 	t.Helper()
