@@ -543,7 +543,7 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: warning}
             exp_annotations:
               summary: "n1 in orders replicates without verified TLS."
-              runbook: docs/postgresql/tls.md#monitoring
+              runbook: docs/operations/monitoring.md#alerts
 
   - interval: 1m
     input_series:
@@ -557,4 +557,4 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: warning}
             exp_annotations:
               summary: "The certificate of the database on n1 in orders expires within 30 days."
-              runbook: docs/postgresql/tls.md#monitoring
+              runbook: docs/operations/monitoring.md#alerts

@@ -283,7 +283,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} in {{ $labels.cluster }} replicates without verified TLS."
-          runbook: docs/postgresql/tls.md#monitoring
+          runbook: docs/operations/monitoring.md#alerts
 
       - alert: FerrymanDatabaseCertificateExpires
         expr: min by (cluster, node) (ferryman_database_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
@@ -291,4 +291,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of the database on {{ $labels.node }} in {{ $labels.cluster }} expires within 30 days."
-          runbook: docs/postgresql/tls.md#monitoring
+          runbook: docs/operations/monitoring.md#alerts

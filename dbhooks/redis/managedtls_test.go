@@ -112,6 +112,9 @@ func TestManagedTLS(t *testing.T) {
 	for _, m := range both {
 		m.inform(trusting(first))
 		m.stop()
+		if m.do(model.OpConfigure, model.Args{}); !certs.AreUsed(m.cfg) {
+			t.Error("the configuration of the first start with TLS was checked as one without")
+		}
 		m.start()
 	}
 	primary.do(model.OpPromote, model.Args{Epoch: 2})

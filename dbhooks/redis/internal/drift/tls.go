@@ -52,7 +52,7 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 	switch {
 	case cluster.TLS != nil && w.cfg.Extra[option.TLSCA] != "":
 		v.warnings = []string{"database.tls.managed has no effect on this node, because its agent has " +
-			"database.tls_ca_file; remove one of the two"}
+			"database.tls_ca_file; stop the cluster, and only then remove one of the two"}
 	case cluster.TLS != nil && certs.AreUsed(w.cfg):
 		// The agent reports a missing key. A new CA must be loaded even then.
 		if err = certs.Renew(w.cfg, dbca.ServerLife); err != nil && !errors.Is(err, dbca.ErrNoKey) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/info"
@@ -22,6 +23,7 @@ import (
 type startValues struct {
 	stamp  string
 	values map[string]string // nil if the server would not start
+	retry  time.Time         // set after a failure, which may have delayed other upkeep
 }
 
 // Advice returns what the last comparison found for `ferryman review`.
@@ -48,13 +50,15 @@ func (w *Watcher) transientSettings(ctx context.Context, c *session.Client, para
 		return nil, err
 	}
 	next := w.startValues.Load()
-	if stamp := in["run_id"] + string(conf.Render(lines)); stamp != next.stamp {
+	if stamp := in["run_id"] + string(conf.Render(lines)); stamp != next.stamp ||
+		!next.retry.IsZero() && time.Now().After(next.retry) {
 		next = startValues{stamp: stamp}
 		_, err := scratch.Trial(ctx, w.cfg, in["executable"], lines, func(ctx context.Context, c *session.Client) (_ string, err error) {
 			next.values, err = c.ConfigGet(ctx, "*").Result()
 			return "", err
 		})
 		if err != nil {
+			w.startValues.Store(startValues{stamp: stamp, retry: time.Now().Add(time.Hour)})
 			return nil, err
 		}
 		w.startValues.Store(next)

@@ -12,6 +12,7 @@ import (
 
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/redis/internal/binaries"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/scratch"
 	"ferryman/dbhooks/redis/internal/session"
@@ -38,6 +39,10 @@ func (m *Manager) Configure(ctx context.Context, args model.Args) (model.Result,
 		program = in["executable"]
 	} else if !session.IsNotListening(err) {
 		return result, err
+	} else if certs.CheckMode(m.cfg) != nil { // which lines are acceptable depends on the mode
+		if err := certs.PrepareStart(ctx, m.cfg); err != nil {
+			return result, err
+		}
 	} else if maps.Equal(old, args.Parameters) && m.isCurrent(args.Parameters) {
 		return result, nil // already checked; do not delay the restart of a crashed primary
 	}

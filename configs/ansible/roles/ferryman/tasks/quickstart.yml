@@ -1,6 +1,8 @@
 - name: Run the quick start
   ansible.builtin.command:
-    argv: "{{ ['ferryman', 'quickstart', '--yes'] + quickstart_target + ferryman_quickstart_flags }}"
+    argv: >-
+      {{ ['ferryman', 'quickstart', '--yes'] + quickstart_target
+         + (ferryman_quickstart_flags | reject('in', ['--tls'] if joins else []) | list) }}
     stdin: "{{ ferryman_token.stdout if joins else omit }}"
   register: ferryman_started
   changed_when: true
