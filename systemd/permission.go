@@ -20,8 +20,8 @@ func (b *Bus) Problems(ctx context.Context, guard string, databases ...string) (
 	denied := func(unit string) bool {
 		err := b.checkAuthorized(ctx, unit)
 		if err != nil {
-			problems = append(problems, fmt.Sprintf("systemd does not let the agent's user control %s (%v); install "+
-				"polkit 0.106 or later and run `ferryman setup`, or see %s", service(unit), err, permissionsGuide))
+			problems = append(problems, fmt.Sprintf("systemd does not let the agent's user control %s (%v); run `ferryman "+
+				"setup`, which needs polkit 0.106 or later, or see %s", service(unit), err, permissionsGuide))
 		}
 		return err != nil
 	}

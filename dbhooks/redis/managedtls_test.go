@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"os"
 	"regexp"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
 	"ferryman/dbhooks/redis/internal/certs"
+	"ferryman/demo/port"
 	"ferryman/internal/dbca"
 	"ferryman/model"
 )
@@ -141,6 +143,18 @@ func TestManagedTLS(t *testing.T) {
 		m.presents(next)
 		m.connectTrusting(next, "db.example.com")
 	}
+
+	t.Log("Settings that were changed by hand are restored or reported.")
+	_, plain, _ := net.SplitHostPort(port.Free())
+	replica.command("CONFIG SET tls-replication no tls-ca-cert-dir /etc port " + plain)
+	renamed.Epoch++ // instead of waiting for the next check
+	replica.inform(renamed)
+	replica.tended()
+	replica.warns("also accepts plaintext")
+	if got := replica.command("CONFIG GET tls-replication tls-ca-cert-dir"); !strings.Contains(got, "yes") || strings.Contains(got, "/etc") {
+		t.Errorf("got %s, want Ferryman's settings", got)
+	}
+	replica.command("CONFIG SET port 0")
 
 	t.Log("Neither the replica nor its agent accepts another CA.")
 	primary.inform(trusting(first))

@@ -6,17 +6,22 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/redis/internal/certs"
+	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/option"
 	"ferryman/internal/dbca"
 	"ferryman/model"
 )
 
-const handshakeTimeout = 2 * time.Second
+const (
+	handshakeTimeout = 2 * time.Second
+	tlsCheckEvery    = 15 * time.Second
+)
 
 // tlsVerdict is what is known about the server's encryption.
 type tlsVerdict struct {
@@ -36,11 +41,11 @@ func (w *Watcher) DescribeTLS(out *model.Instance) {
 }
 
 // tendTLS renews and reloads the certificate, and finds out which one the server presents. That
-// takes a connection, so it is done only after a change, and once a minute.
+// takes a connection, so it is done only after a change, and every tlsCheckEvery.
 func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 	dir, v := w.cfg.Dir, w.tls.Load()
-	inputs := fmt.Sprint(last.PID, last.Streaming, time.Now().Minute(), files.Stamp(filepath.Join(dir, dbhooks.ClusterInfoFile),
-		certs.Marker(dir), certs.TrustFile(dir), dbca.ServerFile(dir)))
+	inputs := fmt.Sprint(last.PID, last.Streaming, last.Following, time.Now().Truncate(tlsCheckEvery).Unix(),
+		files.Stamp(filepath.Join(dir, dbhooks.ClusterInfoFile), certs.Marker(dir), certs.TrustFile(dir), dbca.ServerFile(dir)))
 	if inputs == v.inputs {
 		return nil
 	}
@@ -58,7 +63,7 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 		if err = certs.Renew(w.cfg, dbca.ServerLife); err != nil && !errors.Is(err, dbca.ErrNoKey) {
 			v.warnings = []string{fmt.Sprintf("the server's certificate cannot be renewed: %v; fix that before it expires", err)}
 		}
-		if failed := w.reloadCertificates(ctx, &v); failed != nil {
+		if failed := w.reloadCertificates(ctx, last, &v); failed != nil {
 			err = failed
 			if last.Version != "" {
 				v.warnings = append(v.warnings, fmt.Sprintf("the server has not loaded its current certificates: %v", err))
@@ -82,16 +87,34 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 	return err
 }
 
-func (w *Watcher) reloadCertificates(ctx context.Context, v *tlsVerdict) error {
+// reloadCertificates loads changed files, and undoes any CONFIG SET that would lock out verifying
+// clients or the replicas.
+func (w *Watcher) reloadCertificates(ctx context.Context, last model.Instance, v *tlsVerdict) error {
 	stamp := files.Stamp(certs.TrustFile(w.cfg.Dir), dbca.ServerFile(w.cfg.Dir))
-	if stamp == v.loaded {
-		return nil
-	}
 	db, err := w.server.Session(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+	running, err := db.ConfigGet(ctx, "*").Result()
+	if err != nil {
+		return err
+	}
+	if port := running["port"]; port != "0" { // closing it could cut off a client
+		v.warnings = append(v.warnings, fmt.Sprintf("the server also accepts plaintext, on port %s, until its next "+
+			"restart; `CONFIG SET port 0` closes that", port))
+	}
+	// On a primary that was started during a pause, this could crash the server.
+	if running["tls-replication"] == "no" && last.Following != "" {
+		if err := db.ConfigSet(ctx, "tls-replication", "yes").Err(); err != nil {
+			return err
+		}
+	}
+	if stamp == v.loaded && !slices.ContainsFunc(certs.Directives(w.cfg.Dir), func(d conf.Directive) bool {
+		return running[d.Name] != d.Value()
+	}) {
+		return nil
+	}
 	if err = db.ReloadCertificates(ctx, w.cfg.Dir); err == nil {
 		v.loaded = stamp
 	}

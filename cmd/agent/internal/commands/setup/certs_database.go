@@ -49,6 +49,8 @@ file and you pass --confirm. The servers then get certificates from the new CA.`
 				}
 				if r.State.DatabaseCA.Rotating {
 					cli.Say(c, "once all clients have this file, run `ferryman certs database-ca --confirm`")
+				} else if r.State.DatabaseCA.Previous != "" {
+					cli.Say(c, "the previous CA is included until every server, also any that is down, has a new certificate")
 				}
 				_, err = fmt.Fprint(c.OutOrStdout(), strings.Join(r.State.DatabaseCA.Trusted(), ""))
 				return err
