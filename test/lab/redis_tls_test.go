@@ -21,7 +21,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// redisTLSTest runs docs/redis/tls.md. Its clients verify the server anew for each write.
+// redisTLSTest runs docs/redis/tls.md. Its clients open a verified connection for each write.
 type redisTLSTest struct {
 	*handBackTest
 	roots atomic.Pointer[x509.CertPool]
