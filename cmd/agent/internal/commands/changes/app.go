@@ -44,7 +44,7 @@ connection string that follows the primary. Run it as root on any database host.
 
 The rule goes first in database.access or, if the role exists, last but before a rule that rejects
 everyone. If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied
-there, so that none is lost. After printing, the command waits until every node has the rule.
+there, so that none is lost. If all hosts are up, the command then waits until each has the rule.
 
 It is safe to repeat, for example with another --network, but prints the password only once.`,
 		Example: `ferryman app create shop --network 10.1.0.0/16`,
@@ -100,6 +100,13 @@ func (a *appCreator) create() error {
 	}
 	if _, err = fmt.Fprintln(a.cmd.OutOrStdout(), clients.ConnectionString(r, a.name, password)); err != nil || a.out != "" {
 		return err
+	}
+	for id, m := range r.State.Members {
+		if !m.Witness && !r.View.Nodes[id].Reachable {
+			cli.Say(a.cmd, "not waiting for the access rule, because %s is unreachable; `ferryman rollout status` shows "+
+				"which nodes have it", m.Name)
+			return nil
+		}
 	}
 	// This comes last, because a rollout can wait for a host, or be superseded.
 	return a.withOutputAsMessages(a.followRollout)
