@@ -165,8 +165,8 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	case leaving != nil:
 		postpone(leaving.ID(), "%s is still leaving", leaving.Name())
 	case newcomer != nil && c.State.HostRequest == nil:
-		postpone(newcomer.ID(), "%s has just joined; publish a higher number of nodes before %s to keep it, or "+
-			"run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
+		postpone(newcomer.ID(), "%s has just joined; to keep it, publish a higher number of nodes before %s and "+
+			"before any other change, or run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
 	case len(c.Updates()) > 0 || health.RoleChange(c) != "":
 		postpone("", "a %s is in progress", cmp.Or(health.RoleChange(c), "node update"))
 	case c.State.ActiveTurn() != "":
