@@ -66,6 +66,9 @@ type ManagedTLS struct {
 	Names []string `json:"names,omitempty"`
 	// Verifiable are the Members whose certificates pass verification.
 	Verifiable []string `json:"verifiable,omitempty"`
+	// Port and Only are those of model.TLSPolicy.
+	Port int  `json:"port,omitempty"`
+	Only bool `json:"only,omitempty"`
 }
 
 // ClusterInfoListener is implemented by engines that act on a change of the ClusterInfo.

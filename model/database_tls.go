@@ -24,6 +24,10 @@ type TLSPolicy struct {
 	Managed bool `json:"managed,omitempty"`
 	// Names are further host names and IP addresses that every certificate is valid for.
 	Names []string `json:"names,omitempty"`
+	// Port is a second port for TLS, for an engine whose address would otherwise serve only TLS.
+	Port int `json:"port,omitempty"`
+	// Only closes the port of each server's address, which leaves Port.
+	Only bool `json:"only,omitempty"`
 }
 
 // TLSPolicy returns database.tls of the accepted desired state.

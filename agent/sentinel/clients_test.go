@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"slices"
 	"testing"
@@ -220,6 +221,44 @@ func TestTLS(t *testing.T) {
 		defer sub.Close()
 		if _, err := sub.Receive(t.Context()); err != nil {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestClientsWithTLSAreSentToTheTLSPort(t *testing.T) {
+	t.Parallel()
+	web := httptest.NewUnstartedServer(nil) // for its certificate
+	web.StartTLS()
+	defer web.Close()
+	secure := web.Client().Transport.(*http.Transport).TLSClientConfig
+	for _, c := range []struct {
+		config *tls.Config
+		only   bool
+		want   string
+	}{{nil, false, "6379"}, {secure, false, "6380"}, {nil, true, "6380"}} {
+		s, address := serve(t, sentinel.Config{Certificate: func() (*tls.Certificate, error) { return &web.TLS.Certificates[0], nil }})
+		tell := func(primary int) {
+			topology := of(primary)
+			topology.TLSPort, topology.TLSOnly = 6380, c.only
+			s.Tell(topology)
+		}
+		tell(2)
+		client := goredis.NewSentinelClient(&goredis.Options{Addr: address, TLSConfig: c.config, MaxRetries: -1})
+		defer client.Close()
+		if got, err := client.GetMasterAddrByName(t.Context(), "mymaster").Result(); err != nil || got[1] != c.want {
+			t.Errorf("%+v: got the primary %q, %v", c, got, err)
+		}
+		if got, err := client.Replicas(t.Context(), "mymaster").Result(); err != nil || got[0]["port"] != c.want {
+			t.Errorf("%+v: got the replicas %q, %v", c, got, err)
+		}
+		sub := client.Subscribe(t.Context(), "+switch-master")
+		defer sub.Close()
+		if _, err := sub.Receive(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		tell(1)
+		if got, err := sub.ReceiveMessage(t.Context()); err != nil || got.Payload != "mymaster n2.example.com "+c.want+" n1.example.com "+c.want {
+			t.Errorf("%+v: got the event %v, %v", c, got, err)
 		}
 	}
 }

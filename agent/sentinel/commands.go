@@ -27,7 +27,7 @@ func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string)
 	}
 	switch command {
 	case "sentinel":
-		s.sentinel(ctx, r, args)
+		s.sentinel(ctx, c, r, args)
 	case "ping":
 		ping(c, r, args)
 	case "subscribe", "psubscribe":
@@ -54,7 +54,7 @@ func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string)
 		r.text("sentinel")
 		r.texts(s.names(ctx)...)
 	case "info":
-		r.text(s.info(ctx, args))
+		r.text(s.info(ctx, c, args))
 	case "command":
 		r.list(0)
 	case "reset":
@@ -186,13 +186,13 @@ func (s *Server) list() string {
 }
 
 // sentinel handles the SENTINEL command.
-func (s *Server) sentinel(ctx context.Context, r *reply, args []string) {
+func (s *Server) sentinel(ctx context.Context, c *client, r *reply, args []string) {
 	if len(args) == 0 {
 		arity(r, "sentinel")
 		return
 	}
 	t, known := s.known(ctx)
-	sub := strings.ToLower(args[0])
+	t, sub := t.seenBy(c), strings.ToLower(args[0])
 	switch sub {
 	case "masters":
 		if !known {
@@ -312,7 +312,7 @@ func (s *Server) names(ctx context.Context) []string {
 }
 
 // info returns the requested INFO sections, or all of them by default.
-func (s *Server) info(ctx context.Context, asked []string) string {
+func (s *Server) info(ctx context.Context, c *client, asked []string) string {
 	t, known := s.known(ctx)
 	s.mu.Lock()
 	clients := len(s.clients)
@@ -324,7 +324,7 @@ func (s *Server) info(ctx context.Context, asked []string) string {
 			status = "odown"
 		}
 		primaries, line = 1, fmt.Sprintf("master0:name=%s,status=%s,address=%s,slaves=%d,sentinels=%d\r\n",
-			t.Name, status, t.Primary.Address, len(t.Replicas), len(t.Sentinels)+1)
+			t.Name, status, t.seenBy(c).Primary.Address, len(t.Replicas), len(t.Sentinels)+1)
 	}
 	var out []string
 	for _, section := range []struct{ name, text string }{

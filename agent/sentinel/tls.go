@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"io"
 	"net"
+	"sync/atomic"
 )
 
 // handshake is the first byte of a client that speaks TLS. No request begins with it.
@@ -16,6 +17,7 @@ type optionalTLSConn struct {
 	net.Conn
 	certificate func() (*tls.Certificate, error)
 	talk        io.ReadWriter // nil before the first byte
+	secure      atomic.Bool
 }
 
 func (e *optionalTLSConn) Read(b []byte) (int, error) {
@@ -27,6 +29,7 @@ func (e *optionalTLSConn) Read(b []byte) (int, error) {
 		begun := &resumed{e.Conn, first}
 		e.talk = begun
 		if first[0] == handshake {
+			e.secure.Store(true)
 			e.talk = tls.Server(begun, &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 				return e.certificate()
 			}})

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"net"
 	"slices"
+	"strconv"
 	"time"
 )
 
@@ -35,6 +36,10 @@ type Topology struct {
 	Position uint64 `json:"position,omitempty"`
 	// Held reports that automatic failover is not active.
 	Held bool `json:"held,omitempty"`
+	// TLSPort is the databases' second port, if they have one. Clients that use TLS are given that,
+	// and all clients if TLSOnly is set.
+	TLSPort int  `json:"tlsPort,omitempty"`
+	TLSOnly bool `json:"tlsOnly,omitempty"`
 	// Until is when the topology expires, on the server's clock. After that, another node may be
 	// the primary.
 	Until time.Duration `json:"until"`
@@ -71,8 +76,26 @@ func (t Topology) announced() []Instance {
 // Same reports whether two topologies are equal apart from Until.
 func (t Topology) Same(o Topology) bool {
 	return t.Name == o.Name && t.Epoch == o.Epoch && t.Self == o.Self && t.Primary == o.Primary &&
-		t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held &&
+		t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held && t.TLSPort == o.TLSPort && t.TLSOnly == o.TLSOnly &&
 		t.Position == o.Position && slices.Equal(t.Replicas, o.Replicas) && slices.Equal(t.Sentinels, o.Sentinels)
+}
+
+// seenBy returns the topology with the ports to which c should connect.
+func (t Topology) seenBy(c *client) Topology {
+	conn, optional := c.conn.(*optionalTLSConn)
+	if t.TLSPort == 0 || !t.TLSOnly && (!optional || !conn.secure.Load()) {
+		return t
+	}
+	move := func(i *Instance) {
+		host, _ := i.hostPort()
+		i.Address = net.JoinHostPort(host, strconv.Itoa(t.TLSPort))
+	}
+	move(&t.Primary)
+	t.Replicas = slices.Clone(t.Replicas)
+	for i := range t.Replicas {
+		move(&t.Replicas[i])
+	}
+	return t
 }
 
 // usable counts the nodes that answer as Sentinels now.

@@ -154,6 +154,10 @@ func (c *checker) tls(db model.Database) {
 	c.refuse(db.TLS.Managed && !builtin.Resolve(db.Engine).ManagedTLS, "database.tls.managed",
 		"this key requires database.engine to be postgresql or redis")
 	c.refuse(len(db.TLS.Names) > 0 && !db.TLS.Managed, "database.tls.names", "this key requires database.tls.managed")
+	c.refuse(db.TLS.Port != 0 && (!db.TLS.Managed || !builtin.Resolve(db.Engine).TLSOnly), "database.tls.port",
+		"this key requires database.tls.managed, and database.engine to be redis")
+	c.refuse(db.TLS.Port < 0 || db.TLS.Port > 65535, "database.tls.port", "a port is a number from 1 to 65535")
+	c.refuse(db.TLS.Only && db.TLS.Port == 0, "database.tls.only", "this key requires database.tls.port")
 	c.refuse(len(db.TLS.Names) > maxNames, "database.tls.names", "there may be at most %d names", maxNames)
 	for i, name := range db.TLS.Names {
 		c.refuse(net.ParseIP(name) == nil && !certificateName.MatchString(name), fmt.Sprintf("database.tls.names[%d]", i),

@@ -31,3 +31,35 @@ func TestTLSChangesOnlyWhileRedisIsStopped(t *testing.T) {
 		{"PostgreSQL", cluster("postgresql", false, true, nil), wanting(2, "postgresql", true), ""},
 	})
 }
+
+func TestSecondPortChangesWhileRedisRuns(t *testing.T) {
+	t.Parallel()
+	wanting := func(generation uint64, p model.TLSPolicy) command {
+		return accept(model.Document{Generation: generation, Nodes: 3, Database: model.Database{Engine: "redis", TLS: p}})
+	}
+	cluster := func(p model.TLSPolicy, certified bool) model.State {
+		s := bootstrapped(t)
+		s.Format = model.FormatDatabaseCA
+		s = apply(t, s, wanting(1, p))
+		s.Initialised, s.DatabaseCA = true, &model.DatabaseCA{Current: "ca", Nodes: map[model.NodeID]model.CertifiedNode{}}
+		for id, m := range s.Members {
+			m.Services = []model.Service{{Address: m.Name + ":6379"}}
+			if s.Members[id] = m; certified {
+				s.DatabaseCA.Nodes[id] = model.CertifiedNode{Issuer: model.Fingerprint("ca"), Address: m.Services[0].Address}
+			}
+		}
+		return s
+	}
+	off, both := model.TLSPolicy{}, model.TLSPolicy{Managed: true, Port: 6380}
+	only := model.TLSPolicy{Managed: true, Port: 6380, Only: true}
+	try(t, []row{
+		{"opened", cluster(off, false), wanting(2, both), ""},
+		{"closed", cluster(both, true), wanting(2, off), ""},
+		{"the only port", cluster(both, true), wanting(2, only), ""},
+		{"plaintext again", cluster(only, false), wanting(2, both), ""},
+		{"the only port too early", cluster(both, false), wanting(2, only), "only open port"},
+		{"the only port at once", cluster(off, true), wanting(2, only), "separately"},
+		{"closed as the only port", cluster(only, true), wanting(2, off), "separately"},
+		{"moved to the address", cluster(both, true), wanting(2, model.TLSPolicy{Managed: true}), "only while the cluster is stopped"},
+	})
+}

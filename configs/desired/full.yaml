@@ -26,12 +26,17 @@ database:
     maxmemory: 2gb
   # PostgreSQL: lines of pg_hba.conf. If unset, each host's own file applies.
   #access: ["local all all peer", "host all all 10.0.0.0/8 scram-sha-256"]
-  # PostgreSQL: the servers' certificates.
+  # PostgreSQL and Redis: the servers' certificates.
   tls:
     # Has Ferryman issue and renew the certificates, and the replicas verify them.
     managed: false
     # Further host names and IP addresses for every certificate, such as a virtual IP.
     #names: [db.example.com, 10.0.0.100]
+    # Redis: serves TLS on this second port, and plaintext at database.address. If unset,
+    # database.address serves only TLS.
+    #port: 6380
+    # Redis: closes the plaintext port, once all clients use database.tls.port.
+    only: false
   # What happens when the primary fails.
   failover:
     # With automatic, a failed primary is replaced in about leaseTTL plus one second, and

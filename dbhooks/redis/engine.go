@@ -122,7 +122,7 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 		return dbhooks.Command{}, err
 	}
 	// A running server keeps its mode, or the agent could no longer connect.
-	if certs.CheckMode(e.cfg) == nil || !e.dialer.IsListening(ctx) {
+	if certs.CheckMode(e.cfg) == nil || !e.dialer.MayBeListening(ctx) {
 		if err := certs.PrepareStart(ctx, e.cfg); err != nil {
 			return dbhooks.Command{}, fmt.Errorf("redis: %w", err)
 		}

@@ -41,7 +41,7 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 		return err
 	}
 	running := map[string]string{}
-	for _, name := range []string{"logfile", "masterauth"} {
+	for _, name := range []string{"logfile", "masterauth", "tls-replication"} {
 		values, err := db.ConfigGet(ctx, name).Result()
 		if err != nil {
 			return err
@@ -72,7 +72,7 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	} else if in["aof_enabled"] != "1" || e.dir.AOF.IsWritingInitial(in) {
 		p.Do("enable the AOF and wait until it is complete", e.persistence.CompleteAOF)
 	}
-	if certs.AreUsed(e.cfg) {
+	if certs.AreLoaded(e.cfg) {
 		p.Do("renew the server's certificate until its CA expires", e.extendCertificate)
 	}
 	for i, d := range lines {
@@ -109,7 +109,7 @@ func (e *Engine) extendCertificate(ctx context.Context) error {
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
 	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, pause.FileName, aof.MarksName,
-		certs.MarkerName, conf.PrimaryFileName}
+		certs.MarkerName, certs.SecondPortName, conf.PrimaryFileName}
 }
 
 // checkRoleToKeep fails if the server's current role is unsafe to keep once Ferryman is gone.
@@ -194,8 +194,14 @@ func (e *Engine) standaloneDirectives(in info.Fields, running map[string]string,
 	if aof.Wanted(parameters) || in["aof_enabled"] == "1" {
 		set("appendonly", "yes")
 	}
+	upstream := in.Upstream()
+	if second := certs.SecondPortAtStart(e.cfg); second.Only || second.Port != "" && running["tls-replication"] == "yes" {
+		set("tls-replication", "yes")
+		set("replica-announce-port", second.Port)
+		upstream = second.Of(upstream)
+	}
 	set("replicaof")
-	if host, port, err := net.SplitHostPort(in.Upstream()); err == nil {
+	if host, port, _ := net.SplitHostPort(upstream); host != "" {
 		set("replicaof", host, port)
 	}
 	// Remove duplicates, which arise when a repeated hand-back reads the file that it wrote.

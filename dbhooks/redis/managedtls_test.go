@@ -197,7 +197,7 @@ func TestManagedTLS(t *testing.T) {
 	primary.presents(next)
 
 	t.Log("The guard can fence a server whatever the cluster's files say.")
-	must(t, os.Remove(certs.TrustFile(primary.cfg.Dir)))
+	must(t, os.Remove(dbca.TrustFile(primary.cfg.Dir)))
 	primary.inform(dbhooks.ClusterInfo{})
 	guard := redis.New(primary.cfg)
 	defer guard.Close()

@@ -14,6 +14,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/demo/port"
 	"ferryman/model"
 )
 
@@ -28,12 +29,16 @@ type managed struct {
 	members  []string // for inform
 }
 
-func newManaged(t *testing.T) *managed {
+func newManaged(t *testing.T) *managed { return newManagedAt(t, port.Free()) }
+
+func newManagedAt(t *testing.T, address string) *managed {
 	m := &managed{t: t}
 	m.password.Store("old")
-	m.Engine, m.cfg = withOwnFile(t, dbhooks.Config{Program: server(t), Password: "old",
+	_, m.cfg = withOwnFile(t, dbhooks.Config{Program: server(t), Password: "old",
 		ReadPassword: func() (string, error) { return m.password.Load().(string), nil },
 	}, "user admin on >admin ~* &* +@all\n")
+	m.cfg.Address = address
+	m.Engine = redis.New(m.cfg)
 	m.connectAdmin()
 	m.start()
 	return m
@@ -45,7 +50,11 @@ func (m *managed) connectAdmin() {
 }
 
 func newPair(t *testing.T) (primary, replica *managed) {
-	primary, replica = newManaged(t), newManaged(t)
+	return pair(newManaged(t), newManaged(t))
+}
+
+// pair makes two empty servers a primary and its replica.
+func pair(primary, replica *managed) (_, _ *managed) {
 	primary.do(model.OpInitialise, model.Args{})
 	primary.do(model.OpPromote, model.Args{Epoch: 1})
 	primary.command("SET key value")

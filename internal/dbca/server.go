@@ -25,6 +25,9 @@ const (
 // ServerFile returns the file with the server's certificate and key. One file is replaced at once.
 func ServerFile(dir string) string { return filepath.Join(dir, "ferryman-server.pem") }
 
+// TrustFile returns the file with the CAs that a server trusts as a replica.
+func TrustFile(dir string) string { return filepath.Join(dir, "ferryman-ca.pem") }
+
 // ReadServer returns the certificate in ServerFile, or nil if a server could not load that.
 func ReadServer(dir string) *x509.Certificate {
 	text, _ := os.ReadFile(ServerFile(dir)) // a file that cannot be read is replaced
@@ -41,6 +44,12 @@ type Order struct {
 	// Names are host names and IP addresses. The first is the subject.
 	Names []string
 	Life  time.Duration
+}
+
+// NewOrder returns the order for the server at address, which is a valid host:port.
+func NewOrder(signer, address string, names []string, life time.Duration) Order {
+	host, _, _ := net.SplitHostPort(address)
+	return Order{Signer: Authority(signer), Names: append([]string{host}, names...), Life: life}
 }
 
 // template returns the certificate to be signed.

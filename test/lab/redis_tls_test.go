@@ -25,6 +25,8 @@ import (
 type redisTLSTest struct {
 	*handBackTest
 	roots atomic.Pointer[x509.CertPool]
+	// tlsPort is where new connections go. Without roots, they use port 6379 and plaintext.
+	tlsPort string
 }
 
 // replicatedRows counts a row as written once a replica has it.
@@ -44,7 +46,7 @@ func (r replicatedRows) put(ctx context.Context, n int) error {
 }
 
 func TestRedisTLSGuide(t *testing.T) {
-	s := &redisTLSTest{handBackTest: &handBackTest{labCluster: newLabCluster(t), unit: "redis-server"}}
+	s := &redisTLSTest{handBackTest: &handBackTest{labCluster: newLabCluster(t), unit: "redis-server"}, tlsPort: ":6379"}
 	s.logUnitsOnFailure(t)
 	create, secure := redisGuide(t, "New cluster"), guideBlocks(t, "redis/tls.md", "Certificates from Ferryman")
 	s.installPackages(t, create[0])
@@ -53,14 +55,7 @@ func TestRedisTLSGuide(t *testing.T) {
 	s.quickStart(t, strings.TrimSpace(secure[0])+flags, func(string) string { return strings.TrimSpace(create[2]) + flags })
 	s.runBlock(t, "n3", secure[1])
 	s.trust(t, s.run(t, "n3", "cat /srv/orders-ca.pem"))
-	password := s.generatedPassword(t)
-	s.open = func(host string) rowStore {
-		return replicatedRows{redisRows{goredis.NewClient(&goredis.Options{Password: password, MaxRetries: -1, DialerRetries: 1,
-			ConnMaxLifetime: 100 * time.Millisecond, Dialer: func(ctx context.Context, _, _ string) (net.Conn, error) {
-				d := tls.Dialer{Config: &tls.Config{RootCAs: s.roots.Load(), ServerName: host}}
-				return d.DialContext(ctx, "tcp", addressOf(host)+":6379")
-			}})}}
-	}
+	s.prepareClients(t)
 	s.turnOffAndOn(t)
 	s.restore(t)
 	s.startWrites(t)
@@ -73,6 +68,64 @@ func TestRedisTLSGuide(t *testing.T) {
 			}
 			s.checkStandalone(t)
 		}})
+}
+
+// TestRedisGetsTLSWithoutDowntime also keeps the second port through what may follow.
+func TestRedisGetsTLSWithoutDowntime(t *testing.T) {
+	s := &redisTLSTest{handBackTest: &handBackTest{labCluster: newLabCluster(t), unit: "redis-server"}, tlsPort: ":6380"}
+	s.logUnitsOnFailure(t)
+	create, steps := redisGuide(t, "New cluster"), guideBlocks(t, "redis/tls.md", "Adding TLS to a running cluster")
+	s.installPackages(t, create[0])
+	const flags = " --health-listen :8008"
+	s.quickStart(t, strings.TrimSpace(create[1])+flags, func(string) string { return strings.TrimSpace(create[2]) + flags })
+	s.prepareClients(t)
+	s.startWrites(t)
+	started := s.invocations(t)
+	reviewAsks := func(text string) {
+		harness.Slow.Until(t, "the review asks for "+text, func() error {
+			if out, _ := s.try("n1", "ferryman", "review"); !strings.Contains(out, text) {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	s.runBlock(t, "n3", steps[0])
+	reviewAsks("ferryman switchover")
+	s.verify(t, "with both ports")
+	s.expectNoFailedWrite(t)
+	s.runBlock(t, "n3", steps[1])
+	s.acceptSwitchover(t)
+	reviewAsks("database.tls.only=true")
+	s.trust(t, s.run(t, "n3", "cat /srv/orders-ca.pem"))
+	s.verify(t, "after the clients have moved")
+	s.runBlock(t, "n3", steps[2])
+	s.awaitOutputOnAll(t, "ss -Hltn sport = 6379 | wc -l", "0")
+	s.awaitReview(t, false)
+	s.verify(t, "without plaintext")
+	s.expectNoFailedWrite(t)
+	runScenarios(t, scenario{"a rotation", s.rotate}, scenario{"a failover", s.failOver},
+		scenario{"a hand-back", func(t *testing.T) {
+			s.handBack(t, labHosts[0])
+			if now := s.invocations(t); fmt.Sprint(now) != fmt.Sprint(started) {
+				t.Errorf("a server was restarted: %v, before %v", now, started)
+			}
+			s.checkStandalone(t)
+		}})
+}
+
+func (s *redisTLSTest) prepareClients(t *testing.T) {
+	password := s.generatedPassword(t)
+	s.open = func(host string) rowStore {
+		return replicatedRows{redisRows{goredis.NewClient(&goredis.Options{Password: password, MaxRetries: -1, DialerRetries: 1,
+			ConnMaxLifetime: 100 * time.Millisecond, Dialer: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				roots := s.roots.Load()
+				if roots == nil {
+					return new(net.Dialer).DialContext(ctx, "tcp", addressOf(host)+":6379")
+				}
+				d := tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: host}}
+				return d.DialContext(ctx, "tcp", addressOf(host)+s.tlsPort)
+			}})}}
+	}
 }
 
 func (s *redisTLSTest) trust(t *testing.T, authorities string) {
@@ -98,7 +151,7 @@ func (s *redisTLSTest) awaitReview(t *testing.T, reportsTLS bool) {
 
 func (s *redisTLSTest) turnOffAndOn(t *testing.T) {
 	s.mustFail(t, "n1", "ferryman desired set database.tls.managed=false", "only while the cluster is stopped")
-	change := guideBlocks(t, "redis/tls.md", "Changing an existing cluster")[0]
+	change := guideBlocks(t, "redis/tls.md", "Changing the servers' own port")[0]
 	s.runBlock(t, "n2", strings.Replace(change, "managed=true", "managed=false", 1))
 	s.awaitHealthy(t)
 	s.awaitOutputOnAll(t, localRedis+"get greeting", "hello")
@@ -174,7 +227,7 @@ func (s *redisTLSTest) checkStandalone(t *testing.T) {
 	s.verify(t, "after the purge")
 	s.expectNoFailedWrite(t)
 	for _, host := range labHosts {
-		conn, err := tls.Dial("tcp", addressOf(host)+":6379", &tls.Config{RootCAs: s.roots.Load(), ServerName: host,
+		conn, err := tls.Dial("tcp", addressOf(host)+s.tlsPort, &tls.Config{RootCAs: s.roots.Load(), ServerName: host,
 			Time: func() time.Time { return time.Now().AddDate(19, 0, 0) }})
 		if err != nil {
 			t.Fatalf("%s in 19 years: %v", host, err)

@@ -102,6 +102,7 @@ var folders = []struct {
 		"dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "subprocess",
 	}},
 	{pg + "session", []string{
+		"internal/dbca",
 		"model", "dbhooks", "internal/wait", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "replslot",
 		pg + "wal",
 	}},

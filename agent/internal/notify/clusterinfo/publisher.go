@@ -94,7 +94,8 @@ func (p *Publisher) Publish(ctx context.Context) {
 		}
 		info.Standby = standbySource(s, p.SecretsDir)
 		if info.TLS = managedTLS(s, p.Self); info.TLS == nil && s.TLSPolicy().Managed && builtin.Get(db.Engine).TLSOnly {
-			info.TLS = &dbhooks.ManagedTLS{} // the server must not start in plaintext meanwhile
+			// The server must not start in plaintext meanwhile.
+			info.TLS = &dbhooks.ManagedTLS{Port: s.TLSPolicy().Port, Only: s.TLSPolicy().Only}
 		}
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
@@ -209,5 +210,6 @@ func managedTLS(s model.State, self model.NodeID) *dbhooks.ManagedTLS {
 	}
 	// Clients reach a local load balancer or pool by the loopback address.
 	names := append([]string{s.Members[self].Name, "localhost", "127.0.0.1", "::1"}, policy.Names...)
-	return &dbhooks.ManagedTLS{Signer: ca.Current, Trusted: ca.Trusted(), Names: names, Verifiable: ca.Verifiable()}
+	return &dbhooks.ManagedTLS{Signer: ca.Current, Trusted: ca.Trusted(), Names: names, Verifiable: ca.Verifiable(),
+		Port: policy.Port, Only: policy.Only}
 }

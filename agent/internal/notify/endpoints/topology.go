@@ -28,7 +28,7 @@ func topology(s model.State, self model.NodeID, cfg config.Database) (sentinel.T
 	t := sentinel.Topology{
 		Name:  cmp.Or(cfg.SentinelMaster, model.ClusterName(s.Cluster)),
 		Epoch: p.Epoch, Self: sentinel.Instance{ID: string(self)}, Lost: s.Failover != nil,
-		Sync: p.SyncReplicas,
+		Sync: p.SyncReplicas, TLSPort: s.TLSPolicy().Port, TLSOnly: s.TLSPolicy().Only,
 		Held: s.Frozen != nil || s.Unmanaged != nil || s.FailoverMode() != model.FailoverAutomatic,
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {

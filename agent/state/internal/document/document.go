@@ -146,21 +146,6 @@ func checkChange(tx *txn.Tx, d model.Document) error {
 	return nil
 }
 
-// checkTLSChange refuses to switch running servers between plaintext and TLS if they cannot offer
-// both, because that would lock out their clients and replicas.
-func checkTLSChange(s model.State, d model.Document) error {
-	if s.Accepted == nil || !s.Initialised || d.Database.TLS.Managed == s.TLSPolicy().Managed ||
-		s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped && s.Unmanaged == nil {
-		return nil
-	}
-	if engine := builtin.Resolve(cmp.Or(d.Database.Engine, s.Accepted.Document.Database.Engine)); engine.TLSOnly {
-		return txn.Refuse("database.tls.managed can change only while the cluster is stopped, because %s cannot serve "+
-			"TLS and plaintext on one port; first run `ferryman desired set stopped=true --wait`, as docs/%s/tls.md "+
-			"describes", engine.Title, engine.Name)
-	}
-	return nil
-}
-
 // withoutUndeployed returns the accepted desired state without the changes that have not been
 // deployed, so that its successor next can take back a change that has failed.
 func withoutUndeployed(s model.State, next model.Document) model.Document {

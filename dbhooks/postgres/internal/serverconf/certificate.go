@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"time"
@@ -37,9 +36,8 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	} else if now.Before(m.renewal.Load().retry) {
 		return
 	}
-	_ = m.dialer.SaveManagedCA(managed)            // it is needed only if database.tls.managed is turned off
-	host, _, _ := net.SplitHostPort(m.cfg.Address) // the agent's configuration has been validated
-	order := dbca.Order{Signer: dbca.Authority(managed.Signer), Names: append([]string{host}, managed.Names...), Life: life}
+	_ = m.dialer.SaveManagedCA(managed) // it is needed only if database.tls.managed is turned off
+	order := dbca.NewOrder(managed.Signer, m.cfg.Address, managed.Names, life)
 	var failure renewalFailure
 	switch have := dbca.ReadServer(m.cfg.Dir); {
 	case order.IsMetBy(have, now):

@@ -11,6 +11,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/internal/dbca"
 )
 
 // LoginEnvironment returns the environment variables with which PostgreSQL's tools log in. A
@@ -80,12 +81,9 @@ func (d *Dialer) usesOwnCA(address string) bool {
 	return cluster.TLS == nil || cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address)
 }
 
-// managedCAName is the file in Config.Dir with Ferryman's CAs.
-const managedCAName = "ferryman-ca.pem"
-
-// SaveManagedCA writes that file, so that ownCAFile finds it on a primary too.
+// SaveManagedCA writes the file with Ferryman's CAs, so that ownCAFile finds it on a primary too.
 func (d *Dialer) SaveManagedCA(managed *dbhooks.ManagedTLS) error {
-	return fsutil.EnsureFile(filepath.Join(d.cfg.Dir, managedCAName), []byte(strings.Join(managed.Trusted, "")))
+	return fsutil.EnsureFile(dbca.TrustFile(d.cfg.Dir), []byte(strings.Join(managed.Trusted, "")))
 }
 
 // ownCAFile returns database.tls_ca_file or, after database.tls.managed has been turned off, a copy
@@ -95,7 +93,7 @@ func (d *Dialer) ownCAFile() string {
 	if d.cfg.Dir == "" || d.ManagedTLS() != nil {
 		return path
 	}
-	former, err := os.ReadFile(filepath.Join(d.cfg.Dir, managedCAName))
+	former, err := os.ReadFile(dbca.TrustFile(d.cfg.Dir))
 	if err != nil {
 		return path
 	}
@@ -121,7 +119,7 @@ func (d *Dialer) trustedFor(address string) (certificates, file string) {
 	cluster := d.clusterInfo()
 	switch {
 	case cluster.TLS != nil && slices.Contains(cluster.TLS.Verifiable, address):
-		return strings.Join(cluster.TLS.Trusted, ""), managedCAName
+		return strings.Join(cluster.TLS.Trusted, ""), dbca.TrustFile("")
 	case cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address):
 		return cluster.Standby.CA, "ferryman-source-ca.pem"
 	}

@@ -1,8 +1,8 @@
 // Package certs keeps the files of database.tls.managed.
 //
-// A port serves either TLS or plaintext, so the choice is made for each start and recorded in a
-// marker. The agent and the guard go by the marker, which keeps the server reachable whatever the
-// cluster wants by now.
+// A port serves either TLS or plaintext. For the server's own address, the choice is made for each
+// start and recorded in a marker. The agent and the guard go by the marker, which keeps the server
+// reachable whatever the cluster wants by now. A SecondPort can be opened at any time.
 package certs
 
 import (
@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,16 +22,13 @@ import (
 	"ferryman/internal/dbca"
 )
 
-// MarkerName is the file that exists while the server runs with a certificate from Ferryman.
+// MarkerName is the file that exists while the server's address serves managed TLS.
 const MarkerName = "ferryman-tls-only"
 
 // Marker returns the path of the marker.
 func Marker(dir string) string { return filepath.Join(dir, MarkerName) }
 
-// TrustFile returns the file with the CAs that replicas trust.
-func TrustFile(dir string) string { return filepath.Join(dir, "ferryman-ca.pem") }
-
-// ReadMarker reports whether the server was last started with a certificate from Ferryman.
+// ReadMarker reports whether the server was last started with managed TLS at its address.
 func ReadMarker(cfg dbhooks.Config) (bool, error) {
 	if cfg.Dir == "" || cfg.Extra[option.TLSCA] != "" {
 		return false, nil
@@ -50,14 +46,20 @@ func AreUsed(cfg dbhooks.Config) bool {
 	return used
 }
 
-// AreWanted reports whether the next start should use a certificate from Ferryman. Nothing changes
+// AreLoaded reports whether the server uses a certificate from Ferryman on either port.
+func AreLoaded(cfg dbhooks.Config) bool {
+	second, _ := ReadSecondPort(cfg)
+	return second.Port != "" || AreUsed(cfg)
+}
+
+// AreWanted reports whether the next start should have managed TLS at its address. Nothing changes
 // while the cluster's wish is unknown.
 func AreWanted(cfg dbhooks.Config) bool {
 	cluster, _ := dbhooks.ReadClusterInfo(cfg.Dir)
 	if cluster.TLS == nil && len(cluster.Members) == 0 {
 		return AreUsed(cfg)
 	}
-	return cluster.TLS != nil && cfg.Extra[option.TLSCA] == ""
+	return cluster.TLS != nil && cluster.TLS.Port == 0 && cfg.Extra[option.TLSCA] == ""
 }
 
 // CheckMode returns an error if the running server cannot talk to the other members.
@@ -67,48 +69,63 @@ func CheckMode(cfg dbhooks.Config) error {
 	case used == AreWanted(cfg):
 		return nil
 	case used:
-		return errors.New("the server was started with TLS, but database.tls.managed is off" + remedy)
+		return errors.New("the server was started with TLS at its address, but database.tls has changed" + remedy)
 	}
 	return errors.New("the server was started without TLS, but database.tls.managed is on" + remedy)
 }
 
-// SetMarker records whether the server uses a certificate from Ferryman.
+// SetMarker records whether the server's address serves managed TLS.
 func SetMarker(dir string, used bool) error {
 	if used {
 		return files.Ensure(Marker(dir), nil, 0o600)
 	}
-	if err := os.Remove(Marker(dir)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return remove(Marker(dir))
 }
 
 // keyWait is how long a first start waits for the agent to create or fetch the CA's key.
 const keyWait = 20 * time.Second
 
 // PrepareStart chooses between TLS and plaintext, and renews the certificate. It fails only if the
-// server has no certificate at all.
+// server may not offer plaintext and has no certificate at all.
 func PrepareStart(ctx context.Context, cfg dbhooks.Config) error {
-	if !AreWanted(cfg) {
-		return SetMarker(cfg.Dir, false)
+	if AreWanted(cfg) {
+		if err := awaitCertificate(ctx, cfg); err != nil {
+			return err
+		}
+		return errors.Join(SecondPort{}.Save(cfg.Dir), SetMarker(cfg.Dir, true))
 	}
+	if err := SetMarker(cfg.Dir, false); err != nil {
+		return err
+	}
+	cluster, _ := dbhooks.ReadClusterInfo(cfg.Dir) // without it, the record applies
+	if wanted := WantedSecondPort(cfg, cluster); wanted.Only {
+		if err := awaitCertificate(ctx, cfg); err != nil {
+			return err
+		}
+		return wanted.Save(cfg.Dir)
+	} else if wanted.Port != "" {
+		_ = Renew(cfg, dbca.ServerLife) // Tend reports a failure
+	}
+	return nil
+}
+
+func awaitCertificate(ctx context.Context, cfg dbhooks.Config) error {
 	ctx, cancel := context.WithTimeout(ctx, keyWait)
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
-		err := Renew(cfg, dbca.ServerLife)
-		_, untrusted := os.Stat(TrustFile(cfg.Dir))
-		switch {
-		case untrusted == nil && dbca.ReadServer(cfg.Dir) != nil:
+		switch err := Renew(cfg, dbca.ServerLife); {
+		case HasFiles(cfg.Dir):
 			return true, "", nil // Tend reports a failed renewal
 		case errors.Is(err, dbca.ErrNoKey):
 			return false, err.Error(), nil
+		default:
+			return false, "", err
 		}
-		return false, "", err
 	})
 	if err != nil {
 		return fmt.Errorf("cannot issue the server's certificate: %w; see `ferryman status`", err)
 	}
-	return SetMarker(cfg.Dir, true)
+	return nil
 }
 
 // Renew updates the trusted CAs, and issues the server's certificate if that is due.
@@ -121,12 +138,10 @@ func Renew(cfg dbhooks.Config, life time.Duration) error {
 	if managed == nil || managed.Signer == "" {
 		return fmt.Errorf("%w: its agent knows of no CA yet", dbca.ErrNoKey)
 	}
-	if err := files.Ensure(TrustFile(cfg.Dir), []byte(strings.Join(managed.Trusted, "")), 0o644); err != nil {
+	if err := files.Ensure(dbca.TrustFile(cfg.Dir), []byte(strings.Join(managed.Trusted, "")), 0o644); err != nil {
 		return err
 	}
-	host, _, _ := net.SplitHostPort(cfg.Address) // the agent's configuration has been validated
-	order := dbca.Order{Signer: dbca.Authority(managed.Signer), Names: append([]string{host}, managed.Names...), Life: life}
-	have := dbca.ReadServer(cfg.Dir)
+	order, have := dbca.NewOrder(managed.Signer, cfg.Address, managed.Names, life), dbca.ReadServer(cfg.Dir)
 	// During a pause the other servers load no new CA, so they would reject a new signer.
 	postpone := cluster.Paused && life == dbca.ServerLife && have != nil && have.NotAfter.Sub(now) > life/4
 	if postpone || order.IsMetBy(have, now) {
@@ -139,7 +154,7 @@ func Renew(cfg dbhooks.Config, life time.Duration) error {
 func Directives(dir string) (all []conf.Directive) {
 	for _, d := range [][2]string{
 		{"tls-cert-file", dbca.ServerFile(dir)}, {"tls-key-file", dbca.ServerFile(dir)},
-		{"tls-ca-cert-file", TrustFile(dir)}, {"tls-ca-cert-dir", ""},
+		{"tls-ca-cert-file", dbca.TrustFile(dir)}, {"tls-ca-cert-dir", ""},
 		{"tls-auth-clients", "no"}, // the CA authenticates no client; the password does
 	} {
 		all = append(all, conf.Directive{Name: d[0], Args: []string{d[1]}})

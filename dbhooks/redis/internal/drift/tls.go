@@ -14,6 +14,7 @@ import (
 	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/option"
+	"ferryman/dbhooks/redis/internal/session"
 	"ferryman/internal/dbca"
 	"ferryman/model"
 )
@@ -40,12 +41,16 @@ func (w *Watcher) DescribeTLS(out *model.Instance) {
 	}
 }
 
+// ExpireTLS makes the next Tend examine the server's encryption.
+func (w *Watcher) ExpireTLS() { w.tls.Update(func(v *tlsVerdict) { v.inputs = "" }) }
+
 // tendTLS renews and reloads the certificate, and finds out which one the server presents. That
 // takes a connection, so it is done only after a change, and every tlsCheckEvery.
 func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 	dir, v := w.cfg.Dir, w.tls.Load()
 	inputs := fmt.Sprint(last.PID, last.Streaming, last.Following, time.Now().Truncate(tlsCheckEvery).Unix(),
-		files.Stamp(filepath.Join(dir, dbhooks.ClusterInfoFile), certs.Marker(dir), certs.TrustFile(dir), dbca.ServerFile(dir)))
+		files.Stamp(filepath.Join(dir, dbhooks.ClusterInfoFile), certs.Marker(dir), filepath.Join(dir, certs.SecondPortName),
+			dbca.TrustFile(dir), dbca.ServerFile(dir)))
 	if inputs == v.inputs {
 		return nil
 	}
@@ -54,14 +59,18 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 		return err
 	}
 	v.warnings = nil
+	second := certs.WantedSecondPort(w.cfg, cluster)
 	switch {
 	case cluster.TLS != nil && w.cfg.Extra[option.TLSCA] != "":
 		v.warnings = []string{"database.tls.managed has no effect on this node, because its agent has " +
 			"database.tls_ca_file; stop the cluster, and only then remove one of the two"}
-	case cluster.TLS != nil && certs.AreUsed(w.cfg):
+	case cluster.TLS != nil && certs.AreUsed(w.cfg), second.Port != "":
 		// The agent reports a missing key. A new CA must be loaded even then.
 		if err = certs.Renew(w.cfg, dbca.ServerLife); err != nil && !errors.Is(err, dbca.ErrNoKey) {
 			v.warnings = []string{fmt.Sprintf("the server's certificate cannot be renewed: %v; fix that before it expires", err)}
+		}
+		if second.Port != "" && !certs.HasFiles(dir) {
+			break
 		}
 		if failed := w.reloadCertificates(ctx, last, &v); failed != nil {
 			err = failed
@@ -70,9 +79,15 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 			}
 		}
 	}
+	if !w.dialer.UsesTLS() && (second.Port == "" || v.loaded != "") {
+		if failed := w.tendSecondPort(ctx, second); failed != nil {
+			v.warnings = append(v.warnings, fmt.Sprintf("database.tls.port is not in effect: %v; make sure that no "+
+				"other program uses that port", failed))
+		}
+	}
 	if status, failed := w.observeTLS(ctx, cluster.TLS); failed == nil {
 		v.status = &status
-	} else if !w.dialer.UsesTLS() {
+	} else if !w.dialer.UsesTLS() && (second.Port == "" || session.IsNotListening(failed)) {
 		v.status = &model.TLSStatus{Unverified: true}
 	} else if v.status == nil || v.loaded != w.tls.Load().loaded {
 		inputs = "" // the cluster waits for the result
@@ -90,7 +105,7 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 // reloadCertificates loads changed files, and undoes any CONFIG SET that would lock out verifying
 // clients or the replicas.
 func (w *Watcher) reloadCertificates(ctx context.Context, last model.Instance, v *tlsVerdict) error {
-	stamp := files.Stamp(certs.TrustFile(w.cfg.Dir), dbca.ServerFile(w.cfg.Dir))
+	stamp := files.Stamp(dbca.TrustFile(w.cfg.Dir), dbca.ServerFile(w.cfg.Dir))
 	db, err := w.server.Session(ctx)
 	if err != nil {
 		return err
@@ -100,12 +115,12 @@ func (w *Watcher) reloadCertificates(ctx context.Context, last model.Instance, v
 	if err != nil {
 		return err
 	}
-	if port := running["port"]; port != "0" { // closing it could cut off a client
+	if port := running["port"]; port != "0" && w.dialer.UsesTLS() { // closing it could cut off a client
 		v.warnings = append(v.warnings, fmt.Sprintf("the server also accepts plaintext, on port %s, until its next "+
 			"restart; `CONFIG SET port 0` closes that", port))
 	}
 	// On a primary that was started during a pause, this could crash the server.
-	if running["tls-replication"] == "no" && last.Following != "" {
+	if running["tls-replication"] == "no" && last.Following != "" && w.dialer.UsesTLS() {
 		if err := db.ConfigSet(ctx, "tls-replication", "yes").Err(); err != nil {
 			return err
 		}
@@ -122,7 +137,8 @@ func (w *Watcher) reloadCertificates(ctx context.Context, last model.Instance, v
 }
 
 func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (status model.TLSStatus, err error) {
-	if managed == nil && !w.dialer.UsesTLS() {
+	second := managed != nil && managed.Port != 0
+	if !w.dialer.UsesTLS() && (managed == nil || second && w.dialer.SecondPort().Port == "") {
 		return model.TLSStatus{Unverified: true}, nil
 	}
 	bounded, cancel := context.WithTimeout(ctx, handshakeTimeout)
@@ -135,7 +151,7 @@ func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (
 	if host, _, _ := net.SplitHostPort(w.cfg.Address); managed != nil {
 		status.Issuer = dbca.Issuer(certificate, host, managed.Trusted, time.Now())
 	}
-	if status.Issuer != "" && !w.dialer.UsesTLS() { // the marker was deleted under the server
+	if status.Issuer != "" && !w.dialer.UsesTLS() && !second { // the marker was deleted under the server
 		return status, certs.SetMarker(w.cfg.Dir, true)
 	}
 	// A replica that uses TLS always verifies its primary's certificate.

@@ -142,6 +142,9 @@ func (r *Recorder) Arguments(ctx context.Context, parameters map[string]string) 
 		}
 	case !role.Primary && mayResync && err == nil:
 		args = []string{"--replicaof", host, port}
+		if second := r.dialer.SecondPort(); second.Only {
+			args = []string{"--replicaof", host, second.Port, "--tls-replication", "yes"}
+		}
 	}
 	if fromAOF, err := r.dir.StartsFromAOF(parameters); len(log) > 0 && !fromAOF && err == nil {
 		// The server starts with the AOF off, so mark the AOF as closed now, as no agent may be

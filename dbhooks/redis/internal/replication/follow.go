@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -87,10 +86,6 @@ func (m *Manager) Follow(ctx context.Context, db *local.Conn, st datadir.State, 
 
 // replicate starts replication and waits until the replica is streaming and has caught up.
 func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, was info.Fields) (model.Result, error) {
-	host, port, err := net.SplitHostPort(from)
-	if err != nil {
-		return model.Result{}, err
-	}
 	if err := db.SetOrigin(ctx, model.Place{}); err != nil {
 		return model.Result{}, err
 	}
@@ -101,7 +96,7 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 		return model.Result{}, err
 	}
 	m.config.ApplyPresets(ctx, db.Client) // otherwise a replica with a full disk exits on the first write
-	if err := db.Do(ctx, "replicaof", session.SourceHost(ctx, host), port).Err(); err != nil {
+	if err := m.dialer.ReplicaOf(ctx, db.Client, from); err != nil {
 		return model.Result{}, err
 	}
 	if err := db.AllowWrites(ctx); err != nil { // paused clients now get READONLY
@@ -113,7 +108,7 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 	var in, source info.Fields
 	var lost overruns
 	sampled := time.Now() // a partial resync is done before the first sample
-	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		if in, err = db.QueryInfo(ctx); err != nil {
 			return false, "", err
 		}
@@ -143,6 +138,7 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 	}
 	m.SetDiverged("")
 	m.overrun.Store(overrunError{})
+	m.drift.ExpireTLS()
 	_ = m.drift.AllowReads(ctx, db, true)    // Tend retries
 	_ = m.persistence.EnableAOF(ctx, db, in) // Status reports a failure, and the source has the same data
 	return in.Result(), nil

@@ -46,7 +46,7 @@ func (m *Manager) check(ctx context.Context, program string, parameters map[stri
 	if program == "" {
 		return nil, nil
 	}
-	if certs.AreUsed(m.cfg) {
+	if certs.AreLoaded(m.cfg) {
 		_ = certs.Renew(m.cfg, dbca.ServerLife) // as the start will; the trial shows what is left
 	}
 	wrong, err := scratch.Trial(ctx, m.cfg, program, lines, m.whyLoginFails)

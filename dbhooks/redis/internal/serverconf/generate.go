@@ -147,7 +147,14 @@ func (m *Manager) managedDirectives(earlier []conf.Directive) ([]conf.Directive,
 	set := func(name string, args ...string) { ours = append(ours, conf.Directive{Name: name, Args: args}) }
 	set("bind", addresses(host, earlier)...)
 	if managed := certs.AreUsed(m.cfg); !managed && m.cfg.Extra[option.TLSCA] == "" {
-		set("port", port)
+		second := certs.SecondPortAtStart(m.cfg)
+		if second.Only {
+			port = "0"
+		}
+		if set("port", port); second.Port != "" {
+			set("tls-port", second.Port)
+			ours = append(ours, certs.Directives(m.cfg.Dir)...)
+		}
 	} else {
 		plain := "0"
 		if managed {

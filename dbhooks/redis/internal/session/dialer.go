@@ -5,9 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
-	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -15,9 +12,10 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/option"
-	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 
@@ -27,6 +25,7 @@ type Dialer struct {
 
 	passwords  sync.Map    // the password that each address accepted last
 	managedTLS atomic.Bool // the last result of certs.ReadMarker
+	secondPort locked.Value[certs.SecondPort]
 }
 
 func New(cfg dbhooks.Config) *Dialer {
@@ -57,54 +56,15 @@ func (d *Dialer) Reach(ctx context.Context, addr string) (*Client, error) {
 
 // ConnectWith connects to an instance. The user and the CA are the same on all nodes.
 func (d *Dialer) ConnectWith(ctx context.Context, addr, password string) (*Client, error) {
-	network := "tcp"
-	if filepath.IsAbs(addr) {
-		network = "unix"
-	}
-	conn, err := hostname.Dial(ctx, network, addr)
+	conn, _, err := d.dial(ctx, addr, true)
 	if err != nil {
 		return nil, err
-	}
-	if network == "tcp" && d.UsesTLS() {
-		secured, err := d.handshake(ctx, conn, addr)
-		if err != nil {
-			conn.Close()
-			return nil, handshakeError{err}
-		}
-		conn = secured
 	}
 	c := NewClient(conn, d.cfg.Username, password)
 	if d.cfg.Dir != "" && addr == d.LocalAddress() {
 		c.amend = d.nameSource
 	}
 	return c, nil
-}
-
-// SourceHost returns the host for REPLICAOF: host, or its last known IP address if DNS is failing.
-func SourceHost(ctx context.Context, host string) string {
-	if ips := hostname.Fallback(ctx, host); len(ips) > 0 {
-		return ips[0].String()
-	}
-	return host
-}
-
-// nameSource replaces an IP address from SourceHost in a replica's INFO with the member's name. If
-// the name now resolves elsewhere, the IP address stays, to show that the source is wrong.
-func (d *Dialer) nameSource(in info.Fields) {
-	ip, err := netip.ParseAddr(in["master_host"])
-	if err != nil || in.Upstream() == "" {
-		return
-	}
-	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // without it, no member has the address
-	if slices.Contains(cluster.Members, in.Upstream()) {
-		return
-	}
-	for _, member := range cluster.Members {
-		host, port, _ := net.SplitHostPort(member)
-		if port == in["master_port"] && slices.Contains(hostname.Remembered(host), ip) {
-			in["master_host"] = host
-		}
-	}
 }
 
 // Responds reports whether the server's main thread is working. Redis rejects a command that lacks
@@ -126,14 +86,8 @@ func (d *Dialer) Responds(ctx context.Context) bool {
 	return err == nil && reply[0] == '-'
 }
 
-// IsListening reports whether a process accepts connections at the server's own address.
-func (d *Dialer) IsListening(ctx context.Context) bool {
-	conn, err := hostname.Dial(ctx, "tcp", d.cfg.Bind())
-	if err == nil {
-		conn.Close()
-	}
-	return err == nil
-}
+// MayBeListening reports whether a process may accept connections at the server's own address.
+func (d *Dialer) MayBeListening(ctx context.Context) bool { return !IsNotListening(d.knock(ctx)) }
 
 // CheckBehindProxy returns an error if the agent connects through a forwarded address and nothing
 // listens behind it. A proxy then closes connections just as a server that refuses them does.
@@ -141,11 +95,7 @@ func (d *Dialer) CheckBehindProxy(ctx context.Context) error {
 	if d.cfg.Extra[option.Connect] != "" || d.cfg.Bind() == d.cfg.Address {
 		return nil
 	}
-	conn, err := hostname.Dial(ctx, "tcp", d.cfg.Bind())
-	if err == nil {
-		conn.Close()
-	}
-	return err
+	return d.knock(ctx)
 }
 
 // RestrictiveBind returns the server's bind setting if the server does not listen on its cluster

@@ -49,7 +49,7 @@ func (d *Dialer) tlsConfig(addr string) (*tls.Config, error) {
 	if extra[option.TLSCA] == "" {
 		// No certificate may keep the agent or the guard from their own server.
 		cfg := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS12}
-		if addr != d.LocalAddress() && addr != d.cfg.Address {
+		if !d.isLocal(addr) {
 			cfg.VerifyConnection = d.verifyMember
 		}
 		return cfg, nil
@@ -79,7 +79,7 @@ func (d *Dialer) tlsConfig(addr string) (*tls.Config, error) {
 // verifyMember accepts any certificate from the cluster's CA, whatever its names and dates. Every
 // member can sign for any name, so these would prove no more.
 func (d *Dialer) verifyMember(state tls.ConnectionState) error {
-	trusted, err := os.ReadFile(certs.TrustFile(d.cfg.Dir))
+	trusted, err := os.ReadFile(dbca.TrustFile(d.cfg.Dir))
 	if server := state.PeerCertificates[0]; err == nil && dbca.Issuer(server, "", []string{string(trusted)}, server.NotBefore) == "" {
 		err = errors.New("its certificate is not from this cluster's database CA")
 	}
@@ -95,6 +95,9 @@ func (d *Dialer) ServerCertificate(ctx context.Context) (*x509.Certificate, erro
 	cfg, err := d.tlsConfig(addr)
 	if err != nil {
 		return nil, err
+	}
+	if p := d.SecondPort(); p.Port != "" {
+		addr = p.Of(addr)
 	}
 	conn, err := hostname.Dial(ctx, "tcp", addr)
 	if err != nil {

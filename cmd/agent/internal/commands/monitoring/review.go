@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
@@ -17,12 +19,18 @@ import (
 func reviewCommand() *cobra.Command {
 	var k cli.Console
 	var o cli.Output
+	var ignored []string
 	c := &cobra.Command{Use: "review", Short: "Check whether the cluster is ready for production", Args: cobra.NoArgs,
 		Long: `Check the cluster's health, failover mode, durability, votes, zones, backups and TLS, and name
 a remedy for each risk. Host names are resolved on this host only, so run the command on each.
 
 The command changes nothing, and exits with 1 if it finds a risk.`,
 		RunE: func(c *cobra.Command, _ []string) error {
+			for _, topic := range ignored {
+				if !slices.Contains(review.Topics, topic) {
+					return cli.Usage("--ignore %q: expected one of %s", topic, strings.Join(review.Topics, ", "))
+				}
+			}
 			findings := []review.Finding{}
 			err := k.WithReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
 				local, err := client.Local(ctx)
@@ -32,6 +40,7 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 					})...)
 				return err
 			})
+			findings = slices.DeleteFunc(findings, func(f review.Finding) bool { return slices.Contains(ignored, f.Topic) })
 			switch {
 			case err != nil:
 			case o.Form != cli.FormTable:
@@ -50,5 +59,6 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 		}}
 	k.AddFlags(c)
 	o.AddFlags(c)
+	c.Flags().StringSliceVar(&ignored, "ignore", nil, "`topics` whose risks you accept, such as tls or zones")
 	return c
 }

@@ -2,7 +2,9 @@ package clients
 
 import (
 	"fmt"
+	"net"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"ferryman/model"
@@ -61,6 +63,9 @@ func (h HAProxy) Config(s model.State) (string, error) {
 		}
 	}
 	for _, address := range addresses {
+		if host, _, _ := net.SplitHostPort(address); s.TLSPolicy().Port != 0 {
+			address = net.JoinHostPort(host, strconv.Itoa(s.TLSPolicy().Port))
+		}
 		servers += fmt.Sprintf("    server %s %s\n", strings.NewReplacer("[", "", "]", "").Replace(address), address)
 	}
 	return fmt.Sprintf(haproxyHead, h.Bind, h.Port, h.Port+1, h.CheckPort) +

@@ -12,9 +12,11 @@ import (
 	"ferryman/model"
 )
 
+// Topics lists the values of Finding.Topic.
+var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names"}
+
 // Finding is a risk and what to do about it.
 type Finding struct {
-	// Topic is health, failover, durability, hosts, votes, zones, backups, tls, settings or names.
 	Topic  string `json:"topic"`
 	Risk   string `json:"risk"`
 	Remedy string `json:"remedy"`

@@ -2,6 +2,7 @@ package review
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -46,6 +47,12 @@ func (r *reviewer) reviewTLS() {
 	}
 	if len(plaintext) > 0 {
 		r.add("tls", remedy, "the database on %s offers no TLS, so clients and replication use plaintext", strings.Join(plaintext, ", "))
+	} else if policy := r.doc.Database.TLS; len(unverified) > 0 && policy.Port != 0 {
+		r.add("tls", fmt.Sprintf("open port %d between the hosts, then run `ferryman switchover`", policy.Port),
+			"replication to %s uses plaintext", strings.Join(unverified, ", "))
+	} else if policy.Port != 0 && !policy.Only {
+		r.add("tls", fmt.Sprintf("move all clients to port %d, then run `%s`", policy.Port, set("database.tls.only=true")),
+			"the databases also accept plaintext")
 	} else if len(unverified) > 0 {
 		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
 	}

@@ -1,0 +1,45 @@
+package document
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"ferryman/agent/state/internal/txn"
+	"ferryman/internal/engines/builtin"
+	"ferryman/model"
+)
+
+// checkTLSChange refuses a change that would lock the clients and replicas out of running servers,
+// if these cannot offer TLS and plaintext on one port.
+func checkTLSChange(s model.State, d model.Document) error {
+	if s.Accepted == nil || !s.Initialised || s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped && s.Unmanaged == nil {
+		return nil
+	}
+	engine := builtin.Resolve(cmp.Or(d.Database.Engine, s.Accepted.Document.Database.Engine))
+	atOwnAddress := func(p model.TLSPolicy) bool { return p.Managed && p.Port == 0 }
+	switch old, next := s.TLSPolicy(), d.Database.TLS; {
+	case !engine.TLSOnly:
+	case atOwnAddress(old) != atOwnAddress(next):
+		return txn.Refuse("a server's address can change between TLS and plaintext only while the cluster is stopped, "+
+			"because %s cannot serve both on one port; docs/%s/tls.md describes that, and how database.tls.port "+
+			"adds TLS without downtime", engine.Title, engine.Name)
+	case (old.Only || next.Only) && old.Port != next.Port:
+		return txn.Refuse("database.tls.port cannot change while it is the only port; change database.tls.only separately")
+	case next.Only && !old.Only:
+		return checkSecondPorts(s)
+	}
+	return nil
+}
+
+// checkSecondPorts refuses to close the plaintext ports before every server has opened the other.
+func checkSecondPorts(s model.State) error {
+	opened := s.DatabaseCA.Verifiable()
+	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
+		if m := s.Members[id]; len(m.Services) > 0 && !m.Lost && !slices.Contains(opened, m.Services[0].Address) {
+			return txn.Refuse("database.tls.only would close the only open port of the database on %s; wait a few "+
+				"seconds, or see `ferryman status`", m.Name)
+		}
+	}
+	return nil
+}
