@@ -123,7 +123,9 @@ func (w *world) notePrimaryChange(before model.State) {
 			w.counts["fence receipts"]++
 		}
 	}
-	if before.Failover != nil && w.state.Primary.Epoch > before.Primary.Epoch {
+	// An undo can end a failover. It has its own consent, by which its losses are judged.
+	undone := w.state.Major.In(model.MajorUndone) && !before.Major.In(model.MajorUndone)
+	if before.Failover != nil && w.state.Primary.Epoch > before.Primary.Epoch && !undone {
 		w.checkFailoverLoss(before)
 	}
 	if l, old := w.state.Primary.Lease, before.Primary.Lease; (l == nil) != (old == nil) {

@@ -123,8 +123,21 @@ func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retrie
 // activation of a restored copy.
 func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 	st := l.lastOn(node, service)
-	return st != nil && st.Outcome.Done() &&
-		(st.Op == model.OpClone || st.Op == model.OpRewind || st.Op == model.OpRestoreActivate)
+	return st != nil && st.Outcome.Done() && replacesData(st)
+}
+
+// StoppedToReplaceData reports whether a step that may stop a service in order to replace its data
+// has begun, and no start or follow has finished since.
+func (l Log) StoppedToReplaceData(node model.NodeID, service string) bool {
+	last := l.newest(func(st *model.Step) bool {
+		ran := !st.Open() && (st.Op == model.OpStart || st.Op == model.OpFollow)
+		return st.Node == node && st.Service == service && (ran || replacesData(st))
+	})
+	return last != nil && replacesData(last)
+}
+
+func replacesData(st *model.Step) bool {
+	return st.Op == model.OpClone || st.Op == model.OpRewind || st.Op == model.OpRestoreActivate
 }
 
 // CloneFailedSinceStart reports whether a clone has failed since the last start of a service.

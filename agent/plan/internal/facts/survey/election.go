@@ -81,7 +81,7 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	c := e.c
 	in, live := c.LiveInstance(n)
 	node := positions.Contender(c, n, answered(h))
-	if h.Rank == 3 {
+	if h.Rank == 3 || e.f.By != "" && e.followedUnreportedPromotion(h) {
 		node.Order = math.MaxInt
 	}
 	node.Candidate = n.Member.Want != model.WantMaintenance && !n.Member.Lost
@@ -98,6 +98,15 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 		node.Dispensable = in.Refuses != ""
 	}
 	return node
+}
+
+// followedUnreportedPromotion reports whether h is on an unrecorded history that it can only have
+// streamed from the old primary, whose last promotion has no outcome. State.CannotReplace cannot
+// see that, so it takes an operator's consent to promote this node.
+func (e Election) followedUnreportedPromotion(h model.Held) bool {
+	last := e.c.Steps.LastPromotion()
+	return h.History != "" && e.c.State.Order(h.History) == 0 && last != nil && last.Node == e.f.From &&
+		!last.Outcome.Done() && e.KeptRunning(h.Node) && e.promotedByHand(h) == ""
 }
 
 // objection returns why n, whose answer is h, must not be promoted, or "".
