@@ -76,9 +76,6 @@ func TestSecondPortAddsTLSWithoutARestart(t *testing.T) {
 			t.Fatalf("got %+v, %+v; want a certificate from the CA", in.TLS, in)
 		}
 	}
-	follows(false)
-	wish.TLS.Verifiable = members
-	informBoth()
 	primary.command("CONFIG RESETSTAT")
 	follows(true)
 	if stats := primary.command("INFO stats"); !strings.Contains(stats, "sync_full:0") {

@@ -32,20 +32,16 @@ func (d *Dialer) SecondPort() certs.SecondPort {
 	if err != nil { // a failed disk must not prevent a fence
 		return d.secondPort.Load()
 	}
-	if wanted, _ := d.wantedSecondPort(); p.Port == "" && wanted.Only { // the record was deleted
+	if wanted := d.wantedSecondPort(); p.Port == "" && wanted.Only { // the record was deleted
 		p = wanted
 	}
 	d.secondPort.Store(p)
 	return p
 }
 
-// wantedSecondPort returns the members' second port, and the members that have opened it.
-func (d *Dialer) wantedSecondPort() (p certs.SecondPort, opened []string) {
+func (d *Dialer) wantedSecondPort() certs.SecondPort {
 	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // without it, addresses are used as they are
-	if p = certs.WantedSecondPort(d.cfg, cluster); p.Port != "" {
-		opened = cluster.TLS.Verifiable
-	}
-	return p, opened
+	return certs.WantedSecondPort(d.cfg, cluster)
 }
 
 func (d *Dialer) isLocal(addr string) bool {
@@ -65,10 +61,10 @@ func (d *Dialer) routes(addr string) []route {
 		}
 		return []route{direct}
 	}
-	switch p, opened := d.wantedSecondPort(); {
+	switch p := d.wantedSecondPort(); {
 	case p.Only:
 		return []route{{p.Of(addr), true}}
-	case slices.Contains(opened, addr):
+	case p.Port != "":
 		return []route{{p.Of(addr), true}, direct}
 	}
 	return []route{direct}
