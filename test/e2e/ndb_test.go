@@ -168,8 +168,9 @@ func (c *localCluster) hangManagementNode(t *testing.T) {
 	})
 	events := harness.EventLog(r)
 	t.Log(events)
+	// Upkeep or the rollback's own stop kills it, whichever is due first.
 	if status := r.State.Rollout.Part(model.PartDatabase).Status; status != model.PartReverted ||
-		strings.Count(events, "killed ndb_mgmd") != 1 {
+		syscall.Kill(hung.Instance.PID, 0) == nil || strings.Count(events, "killed ndb_mgmd") > 1 {
 		t.Fatalf("the rollout is %s; want a rollback, and ndb_mgmd to be killed once", status)
 	}
 }
