@@ -76,10 +76,11 @@ const (
 )
 
 // Untouched reports whether the server has only the data that it loaded, and those carried no
-// replication ID. Redis 8 resumes the offset from the end of its AOF, but under a new ID.
+// replication ID. Redis 8 resumes the offset from the end of its AOF, but under a new ID. A full
+// resync from an idle primary can leave the offset at zero.
 func (in Fields) Untouched() bool {
 	fresh := in.Position() == 0 || in.Number("slave_repl_offset") <= 1 && in["total_net_repl_input_bytes"] == "0"
-	return !in.Master() && in[Claimed] == "" && fresh && strings.Trim(in["master_replid2"], "0") == ""
+	return !in.Master() && !in.Streaming() && in[Claimed] == "" && fresh && strings.Trim(in["master_replid2"], "0") == ""
 }
 
 // Streaming reports whether the replication link is up and no full resync is in progress.

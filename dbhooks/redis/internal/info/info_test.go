@@ -54,3 +54,13 @@ func TestUnknownInfoFormatIsAnError(t *testing.T) {
 		}
 	}
 }
+
+func TestReplicaOfIdlePrimaryIsNotUntouched(t *testing.T) {
+	t.Parallel()
+	for link, want := range map[string]bool{"down": true, "up": false} {
+		in := Fields{"role": "slave", "master_repl_offset": "0", "master_link_status": link, "master_sync_in_progress": "0"}
+		if in.Untouched() != want {
+			t.Errorf("link %s: got %v, want %v", link, !want, want)
+		}
+	}
+}
