@@ -2,6 +2,7 @@ package reconcile_test
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman/model"
@@ -41,6 +42,11 @@ func (w *world) checkBlame(before model.State, t model.Transition) {
 		return // this planted bug must be caught later, by answerHalt
 	}
 	w.counts["good releases blamed"]++
+	for _, op := range []model.Op{model.OpStage, model.OpPreflight} { // these precede a node's update
+		if strings.HasPrefix(t.Reason, "operation "+string(op)+" ") && strings.HasSuffix(t.Reason, "an injected failure") {
+			return
+		}
+	}
 	excuses := func(n *simNode) bool {
 		return w.bad[n.db.selected.Version] != "" || !n.updated.IsZero() && !n.troubled.Before(n.updated)
 	}
