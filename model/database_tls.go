@@ -59,6 +59,8 @@ type CertifiedNode struct {
 	Address string `json:"address,omitempty"`
 	// Holds is the Fingerprint of the newest CA whose key the host has.
 	Holds string `json:"holds,omitempty"`
+	// Plaintext reports that a replica does not use its source's TLSPolicy.Port.
+	Plaintext bool `json:"plaintext,omitempty"`
 }
 
 // CARequest accompanies RequestAddCA and RequestCertified.

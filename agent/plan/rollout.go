@@ -217,7 +217,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 		}
 		for _, svc := range n.View.Status.Services {
 			crashed := health.HasExited(svc) && !successor.IsStoppedForSwitchover(c, n, svc) &&
-				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now) && !c.Steps.StoppedToReplaceData(n.ID(), svc.Slot)
+				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now) && !c.Steps.StoppedToReplaceData(n.ID(), svc)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), upgrade.Detail(health.WhyDown(c, n.ID(), svc)))

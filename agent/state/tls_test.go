@@ -52,7 +52,13 @@ func TestSecondPortChangesWhileRedisRuns(t *testing.T) {
 	}
 	off, both := model.TLSPolicy{}, model.TLSPolicy{Managed: true, Port: 6380}
 	only := model.TLSPolicy{Managed: true, Port: 6380, Only: true}
+	unencrypted := cluster(both, true)
+	for id, n := range unencrypted.DatabaseCA.Nodes {
+		n.Plaintext = true
+		unencrypted.DatabaseCA.Nodes[id] = n
+	}
 	try(t, []row{
+		{"the only port before the replicas use it", unencrypted, wanting(2, only), "replicates"},
 		{"opened", cluster(off, false), wanting(2, both), ""},
 		{"closed", cluster(both, true), wanting(2, off), ""},
 		{"the only port", cluster(both, true), wanting(2, only), ""},

@@ -121,6 +121,9 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
+	if certs.IsSecondPortObsolete(e.cfg) && !e.dialer.MayBeListening(ctx) {
+		_ = certs.SecondPort{}.Save(e.cfg.Dir) // otherwise Tend closes it
+	}
 	// A running server keeps its mode, or the agent could no longer connect.
 	if certs.CheckMode(e.cfg) == nil || !e.dialer.MayBeListening(ctx) {
 		if err := certs.PrepareStart(ctx, e.cfg); err != nil {

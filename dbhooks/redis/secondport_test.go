@@ -125,4 +125,22 @@ func TestSecondPortAddsTLSWithoutARestart(t *testing.T) {
 	if got := replica.command("GET key"); got != "value" {
 		t.Errorf("got %q, want the value", got)
 	}
+
+	t.Log("A port that is opened again serves the current certificate.")
+	next := newCA(t, primary)
+	wish = trusting(next)
+	wish.TLS.Port, _ = strconv.Atoi(number)
+	primary.inform(wish)
+	if in := primary.tended(); in.TLS.Issuer != model.Fingerprint(next) {
+		t.Errorf("got %+v, want a certificate from the new CA", in.TLS)
+	}
+
+	t.Log("A start does not need a port that the cluster has given up.")
+	primary.stop()
+	other, err = net.Listen("tcp", second.Of(primary.cfg.Address))
+	must(t, err)
+	defer other.Close()
+	primary.inform(dbhooks.ClusterInfo{})
+	primary.start()
+	primary.await(func(in model.Instance) bool { return in.Running })
 }

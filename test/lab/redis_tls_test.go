@@ -8,8 +8,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -93,11 +95,16 @@ func TestRedisGetsTLSWithoutDowntime(t *testing.T) {
 	reviewAsks("ferryman switchover")
 	s.verify(t, "with both ports")
 	s.expectNoFailedWrite(t)
+	s.mustFail(t, "n3", steps[2], "database.tls.only would close")
 	s.runBlock(t, "n3", steps[1])
 	s.acceptSwitchover(t)
 	reviewAsks("database.tls.only=true")
 	s.trust(t, s.run(t, "n3", "cat /srv/orders-ca.pem"))
 	s.verify(t, "after the clients have moved")
+	s.await(t, "the cluster knows that no replica uses plaintext", harness.Holds(func(r model.Report) bool {
+		return !slices.ContainsFunc(slices.Collect(maps.Values(r.State.DatabaseCA.Nodes)),
+			func(n model.CertifiedNode) bool { return n.Plaintext || n.Issuer == "" })
+	}))
 	s.runBlock(t, "n3", steps[2])
 	s.awaitOutputOnAll(t, "ss -Hltn sport = 6379 | wc -l", "0")
 	s.awaitReview(t, false)

@@ -85,6 +85,7 @@ func (k *Keeper) round(ctx context.Context) (err error) {
 	}
 	if svc := k.Service(); svc.Instance.TLS != nil { // a stopped server will start with the same files
 		node.Issuer, node.Address = svc.Instance.TLS.Issuer, svc.Address
+		node.Plaintext = svc.Instance.TLS.Unverified && s.TLSPolicy().Port != 0
 	}
 	if node != ca.Nodes[k.Self] { // the next round repeats it, and the status shows a lost quorum
 		_ = k.submit(ctx, model.RequestCertified, model.CARequest{Node: node})

@@ -86,6 +86,11 @@ func TestProberMarksUnreachableInstances(t *testing.T) {
 	clear(up)
 	r.probe(t.Context(), all)
 	expect("all are down", sentinel.Topology{Replicas: []sentinel.Instance{at("n1:6379", true), at("n2:6379", true)}, Sentinels: []sentinel.Instance{at("n1:26379", true)}})
+	up["n1:6380"], all.TLSPort, all.TLSOnly = true, 6380, true
+	r.probe(t.Context(), all)
+	if got := r.annotate(all).Replicas; got[0].Away || !got[1].Away {
+		t.Errorf("only the TLS port of n1 is open: got %+v", got)
+	}
 }
 
 // A witness has no guard, so its agent tells Sentinel clients which node is the primary.

@@ -2,7 +2,9 @@ package endpoints
 
 import (
 	"context"
+	"net"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -50,8 +52,12 @@ func (p *prober) probe(ctx context.Context, t sentinel.Topology) {
 	var dials sync.WaitGroup
 	defer dials.Wait()
 	try := func(i sentinel.Instance, replica bool) {
+		address := i.Address
+		if host, _, _ := net.SplitHostPort(address); replica && t.TLSOnly {
+			address = net.JoinHostPort(host, strconv.Itoa(t.TLSPort))
+		}
 		dials.Go(func() {
-			up := p.dial(ctx, i.Address) && !(replica && p.lacksData(ctx, i.ID))
+			up := p.dial(ctx, address) && !(replica && p.lacksData(ctx, i.ID))
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			if _, known := p.up[i.Address]; up || known || replica {

@@ -126,14 +126,15 @@ func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 	return st != nil && st.Outcome.Done() && replacesData(st)
 }
 
-// StoppedToReplaceData reports whether a step that may stop a service in order to replace its data
-// has begun, and no start or follow has finished since.
-func (l Log) StoppedToReplaceData(node model.NodeID, service string) bool {
+// StoppedToReplaceData reports whether a step that stops a service in order to replace its data has
+// begun, and no start or follow has finished since. An engine that fences in place also clones into
+// a running server.
+func (l Log) StoppedToReplaceData(node model.NodeID, svc model.ServiceStatus) bool {
 	last := l.newest(func(st *model.Step) bool {
 		ran := !st.Open() && (st.Op == model.OpStart || st.Op == model.OpFollow)
-		return st.Node == node && st.Service == service && (ran || replacesData(st))
+		return st.Node == node && st.Service == svc.Slot && (ran || replacesData(st))
 	})
-	return last != nil && replacesData(last)
+	return last != nil && replacesData(last) && (svc.Traits.FenceStops || last.Op == model.OpRestoreActivate)
 }
 
 func replacesData(st *model.Step) bool {

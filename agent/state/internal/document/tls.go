@@ -32,13 +32,19 @@ func checkTLSChange(s model.State, d model.Document) error {
 	return nil
 }
 
-// checkSecondPorts refuses to close the plaintext ports before every server has opened the other.
+// checkSecondPorts refuses to close the plaintext ports before every server has opened the other,
+// and every replica uses that.
 func checkSecondPorts(s model.State) error {
 	opened := s.DatabaseCA.Verifiable()
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
-		if m := s.Members[id]; len(m.Services) > 0 && !m.Lost && !slices.Contains(opened, m.Services[0].Address) {
+		switch m := s.Members[id]; {
+		case len(m.Services) == 0 || m.Lost:
+		case !slices.Contains(opened, m.Services[0].Address):
 			return txn.Refuse("database.tls.only would close the only open port of the database on %s; wait a few "+
 				"seconds, or see `ferryman status`", m.Name)
+		case s.DatabaseCA.Nodes[id].Plaintext:
+			return txn.Refuse("database.tls.only would close the port from which %s replicates; wait a few "+
+				"seconds, or see `ferryman review`", m.Name)
 		}
 	}
 	return nil

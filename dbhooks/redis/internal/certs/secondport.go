@@ -64,6 +64,14 @@ func SecondPortAtStart(cfg dbhooks.Config) SecondPort {
 	return SecondPort{}
 }
 
+// IsSecondPortObsolete reports whether the cluster is known to want another port than the recorded
+// one, or none.
+func IsSecondPortObsolete(cfg dbhooks.Config) bool {
+	cluster, _ := dbhooks.ReadClusterInfo(cfg.Dir)
+	p, _ := ReadSecondPort(cfg)
+	return p.Port != "" && len(cluster.Members) > 0 && p.Port != WantedSecondPort(cfg, cluster).Port
+}
+
 // HasFiles reports whether a server could load its certificate and the CAs.
 func HasFiles(dir string) bool {
 	_, err := os.Stat(dbca.TrustFile(dir))

@@ -33,7 +33,11 @@ func (w *Watcher) tendSecondPort(ctx context.Context, wanted certs.SecondPort) e
 	if _, own, _ := net.SplitHostPort(w.cfg.Bind()); !wanted.Only {
 		set("port", own)
 	}
-	if set("tls-port", cmp.Or(wanted.Port, "0")); err == nil {
+	set("tls-port", cmp.Or(wanted.Port, "0"))
+	if err == nil && wanted.Port != "" && running["tls-port"] == "0" { // without a port, Redis reloads nothing
+		err = db.ReloadCertificates(ctx, w.cfg.Dir)
+	}
+	if err == nil {
 		err = wanted.Save(w.cfg.Dir)
 	}
 	if w.dialer.SecondPort() != before {

@@ -119,6 +119,11 @@ func (w *Watcher) reloadCertificates(ctx context.Context, last model.Instance, v
 		v.warnings = append(v.warnings, fmt.Sprintf("the server also accepts plaintext, on port %s, until its next "+
 			"restart; `CONFIG SET port 0` closes that", port))
 	}
+	if port := running["tls-port"]; port != "" && port != "0" && !certs.AreLoaded(w.cfg) &&
+		running["tls-cert-file"] != dbca.ServerFile(w.cfg.Dir) {
+		return fmt.Errorf("it serves another certificate on tls-port %s, whose clients would be cut off; remove that "+
+			"setting, or unset database.tls", port)
+	}
 	// On a primary that was started during a pause, this could crash the server.
 	if running["tls-replication"] == "no" && last.Following != "" && w.dialer.UsesTLS() {
 		if err := db.ConfigSet(ctx, "tls-replication", "yes").Err(); err != nil {

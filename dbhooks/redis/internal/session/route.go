@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/netip"
@@ -49,15 +50,15 @@ func (d *Dialer) isLocal(addr string) bool {
 }
 
 // routes returns the ways to the server at addr, best first. A local connection does not leave the
-// host, so it prefers plaintext, which needs no certificate.
+// host, so it uses plaintext as long as that port is the server's.
 func (d *Dialer) routes(addr string) []route {
 	direct := route{addr, !filepath.IsAbs(addr) && d.UsesTLS()}
-	if direct.secure || filepath.IsAbs(addr) {
+	if direct.secure {
 		return []route{direct}
 	}
 	if d.isLocal(addr) {
-		if p := d.SecondPort(); p.Only {
-			return []route{direct, {p.Of(addr), true}}
+		if p := d.SecondPort(); p.Only && !filepath.IsAbs(addr) {
+			return []route{{p.Of(addr), true}, direct}
 		}
 		return []route{direct}
 	}
@@ -131,12 +132,14 @@ func (d *Dialer) ReplicaOf(ctx context.Context, db *Client, from string) error {
 	if ips := hostname.Fallback(ctx, host); len(ips) > 0 { // DNS is failing
 		host = ips[0].String()
 	}
+	if link.secure == (running["tls-replication"] == "yes") {
+		return db.Do(ctx, "replicaof", host, port).Err()
+	}
 	// In one batch, so that the server cannot use the new setting toward its previous source.
 	_, err = db.Pipelined(ctx, func(p goredis.Pipeliner) error {
-		if wanted := map[bool]string{false: "no", true: "yes"}[link.secure]; link.secure != (running["tls-replication"] == "yes") {
-			_, own, _ := net.SplitHostPort(d.cfg.Address) // an adopted server would announce its TLS port
-			p.Do(ctx, "config", "set", "tls-replication", wanted, "replica-announce-port", own)
-		}
+		_, own, _ := net.SplitHostPort(d.cfg.Address) // an adopted server would announce its TLS port
+		p.Do(ctx, "config", "set", "tls-replication", map[bool]string{false: "no", true: "yes"}[link.secure],
+			"replica-announce-port", own)
 		p.Do(ctx, "replicaof", host, port)
 		return nil
 	})
@@ -147,10 +150,15 @@ func (d *Dialer) chooseLink(ctx context.Context, from string, hasCertificate boo
 	switch routes := d.routes(from); {
 	case hasCertificate && len(routes) > 1:
 		conn, r, err := d.dial(ctx, from, true)
-		if err == nil {
-			conn.Close()
+		if err != nil {
+			return r, err
 		}
-		return r, err
+		defer conn.Close()
+		// Unlike the agent, Redis checks the expiry.
+		if secured, ok := conn.(*tls.Conn); ok && time.Now().After(secured.ConnectionState().PeerCertificates[0].NotAfter) {
+			r = routes[1]
+		}
+		return r, nil
 	case !hasCertificate && routes[len(routes)-1].secure && !d.UsesTLS():
 		return route{}, errors.New("the source accepts only TLS, but this server has not loaded its certificate yet")
 	default:

@@ -105,7 +105,9 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 // see that, so it takes an operator's consent to promote this node.
 func (e Election) followedUnreportedPromotion(h model.Held) bool {
 	last := e.c.Steps.LastPromotion()
-	return h.History != "" && e.c.State.Order(h.History) == 0 && last != nil && last.Node == e.f.From &&
+	// A Redis replica takes on the new ID before it has caught up.
+	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool { return o.Rank > 0 && o.Position > h.Position })
+	return !behind && h.History != "" && e.c.State.Order(h.History) == 0 && last != nil && last.Node == e.f.From &&
 		!last.Outcome.Done() && e.KeptRunning(h.Node) && e.promotedByHand(h) == ""
 }
 
