@@ -82,8 +82,13 @@ func (s *ndbCluster) closedPort(t *testing.T) {
 	s.killUnit(t, "n3", ndbUnit("data"))
 	s.awaitClosedPath(t, "n3", "n2")
 	s.firewall(t, "del")
-	s.awaitRestart(t, victim, placedInstance(r, victim).PID)
-	s.run(t, "n3", "cat /run/hosts >/etc/hosts")
+	old := placedInstance(r, victim).PID
+	s.await(t, "the data node runs without that name", harness.Holds(func(r model.Report) bool {
+		in := placedInstance(r, victim)
+		return in.Healthy && in.PID != old
+	}))
+	s.run(t, "n3", "cat /run/hosts >/etc/hosts") // only now can it reach the management node on n4
+	s.awaitRestart(t, victim, old)
 	s.load.verify(t)
 }
 
