@@ -378,12 +378,14 @@ func (w *world) rescueRestore() {
 	case r.In(model.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
 		w.ask(model.Request{Kind: model.RequestCancelRestore, By: "an operator"})
 	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()):
-		sound := slices.IndexFunc(w.first.stored, func(b storedBackup) bool { return !b.damaged })
+		second := len(w.first.stored) == 0
+		stored := w.repository(second).stored
+		sound := slices.IndexFunc(stored, func(b storedBackup) bool { return !b.damaged })
 		if sound < 0 {
-			sound, w.first.stored[0].damaged = 0, false
+			sound, stored[0].damaged = 0, false
 		}
 		w.ask(model.Request{
-			Kind: model.RequestRestore, By: "an operator", Restore: model.RestoreTarget{Backup: w.first.stored[sound].ID},
+			Kind: model.RequestRestore, By: "an operator", Second: second, Restore: model.RestoreTarget{Backup: stored[sound].ID},
 		})
 	}
 }

@@ -3,6 +3,7 @@ package reconcile_test
 import (
 	"encoding/json"
 	"flag"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -112,6 +113,11 @@ func runWorld(seed uint64, verbose bool, plant bug) (w *world, err error) {
 	if w.verbose, w.plant = verbose, plant; *worldHosts {
 		w.enableHostWork()
 	}
+	defer func() {
+		if p := recover(); p != nil {
+			panic(fmt.Sprintf("seed %d: %v", seed, p))
+		}
+	}()
 	return w, catchViolation(w.runRandomly)
 }
 
