@@ -113,8 +113,7 @@ func ManagerIsBusy() bool {
 	return slices.ContainsFunc(transactionLocks, isLocked) || anyLocked(transactionLocks)
 }
 
-// isLocked reports whether a file has a write lock, if this process may open it. Unlike anyLocked,
-// it also works on overlayfs.
+// isLocked reports whether a file has a write lock, if this process may open it.
 func isLocked(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {
@@ -128,19 +127,29 @@ func isLocked(path string) bool {
 
 // anyLocked reports whether one of the files has a write lock. It reads /proc/locks, because only
 // root may open the files. It compares only inode numbers, because stat and /proc/locks report
-// different devices on btrfs and overlayfs.
+// different devices on btrfs. On overlayfs even those can differ, so it goes by the lock's holder.
 func anyLocked(paths []string) bool {
+	const overlayfs = 0x794c7630
 	locks, _ := os.ReadFile("/proc/locks")
 	for _, path := range paths {
 		var file syscall.Stat_t
-		if syscall.Stat(path, &file) != nil {
+		var system syscall.Statfs_t
+		if syscall.Stat(path, &file) != nil || syscall.Statfs(path, &system) != nil {
 			continue
 		}
 		for line := range strings.Lines(string(locks)) { // 1: POSIX ADVISORY WRITE 715 fe:00:1337 0 EOF
-			if strings.Contains(line, " WRITE ") && strings.Contains(line, fmt.Sprintf(":%d ", file.Ino)) {
+			_, lock, writes := strings.Cut(line, " WRITE ")
+			if writes && (strings.Contains(lock, fmt.Sprintf(":%d ", file.Ino)) || system.Type == overlayfs && isHeldByApt(lock)) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// isHeldByApt reports whether the process whose ID begins lock is apt or dpkg.
+func isHeldByApt(lock string) bool {
+	pid, _, _ := strings.Cut(strings.TrimSpace(lock), " ")
+	name, _ := os.ReadFile("/proc/" + pid + "/comm") // it may have exited
+	return slices.Contains([]string{"apt", "apt-get", "dpkg"}, strings.TrimSpace(string(name)))
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -376,7 +377,12 @@ func (m minorTest) checkMajorRefused(t *testing.T, version, release, reason stri
 	m.awaitOutput(t, labHosts[0], "status", reason)
 	m.publish(t, runs, "")
 	m.awaitHealthy(t)
-	if now := m.servers().installState(t); !maps.Equal(was, now) {
+	now := m.servers().installState(t)
+	staged := regexp.MustCompile(`(?m)^postgresql-17\t.*\n`) // it is installed beside the running version
+	for host := range now {
+		was[host], now[host] = staged.ReplaceAllString(was[host], ""), staged.ReplaceAllString(now[host], "")
+	}
+	if !maps.Equal(was, now) {
 		t.Errorf("a host was changed: before %v, after %v", was, now)
 	}
 }
