@@ -163,9 +163,12 @@ func checkResumable(s model.State, o, primary observe.Result, authoritative bool
 			name, o.RecoveryTarget, choose)
 	case !o.Initialised || o.History == "":
 	case o.Streaming && replicates && o.History == primary.History:
+	case primary.History != "" && v.Outcome != election.Promote && o.History != primary.History && when == "" && o.Following != "":
+		return refusal("%s may be ahead of the primary %s, which has begun a new history; if the replica is "+
+			"resynchronizing, try again later; otherwise %s", name, primary.Member.Name, choose)
 	case primary.History != "" && v.Outcome != election.Promote:
 		return refusal("%s is %s ahead of the primary %s%s; %s",
-			name, model.Bytes(o.Position-shared), primary.Member.Name, when, choose)
+			name, model.Bytes(o.Position-shared).Human(), primary.Member.Name, when, choose)
 	case !primary.Writable && s.Order(o.History) == 0:
 		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
 			"start the primary, or %s", name, choose)

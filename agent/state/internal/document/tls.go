@@ -40,8 +40,8 @@ func checkSecondPorts(s model.State) error {
 		switch m := s.Members[id]; {
 		case len(m.Services) == 0 || m.Lost:
 		case !slices.Contains(opened, m.Services[0].Address):
-			return txn.Refuse("database.tls.only would close the only open port of the database on %s; wait a few "+
-				"seconds, or see `ferryman status`", m.Name)
+			return txn.Refuse("database.tls.only would close the only open port of the database on %s; start that "+
+				"host if it is down, wait a few seconds, or see `ferryman status`", m.Name)
 		case s.DatabaseCA.Nodes[id].Plaintext:
 			return txn.Refuse("database.tls.only would close the port from which %s replicates; wait a few "+
 				"seconds, or see `ferryman review`", m.Name)

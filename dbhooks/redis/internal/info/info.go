@@ -68,11 +68,13 @@ func (in Fields) Bytes(name string) model.Bytes { return model.Bytes(in.Number(n
 
 // Fields that the engine adds to INFO. Claimed is set if the replication ID and offset were
 // restored from before the start. Beyond estimates how many bytes of data may lie past that offset.
-// Origin is the ID and offset that another instance had before its promotion.
+// Origin is the ID and offset that another instance had before its promotion. Link is the
+// address to which a replica connects, if that is not the one by which its source is known.
 const (
 	Claimed = "ferryman_claimed"
 	Beyond  = "ferryman_beyond"
 	Origin  = "ferryman_origin"
+	Link    = "ferryman_link"
 )
 
 // Untouched reports whether the server has only the data that it loaded, and those carried no

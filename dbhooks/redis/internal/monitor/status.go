@@ -208,7 +208,7 @@ func (m *Monitor) statusReplica(ctx context.Context, db *local.Conn, st datadir.
 	case in["master_sync_in_progress"] == "1":
 		out.Reason = "full resync from " + out.Following + " in progress"
 	case !out.Streaming:
-		out.Reason = "the replication link to " + out.Following + " is down"
+		out.Reason = "the replication link to " + cmp.Or(in[info.Link], out.Following) + " is down"
 	}
 	if out.Refuses, err = m.persistence.Refuses(ctx, db, in); out.Refuses != "" { // still replicating, but a poor candidate
 		out.Healthy = false

@@ -101,7 +101,8 @@ var asPrimary = []string{"--replicaof", "no", "one"}
 // Redis 8 and Valkey. Such a primary gets a copy of the generated file without that line.
 func (r *Recorder) ConfigFile(args []string) (string, error) {
 	usual, own := filepath.Join(r.cfg.Dir, conf.FileName), filepath.Join(r.cfg.Dir, conf.PrimaryFileName)
-	if len(args) < len(asPrimary) || !slices.Equal(args[:len(asPrimary)], asPrimary) || !r.dialer.UsesTLS() {
+	if len(args) < len(asPrimary) || !slices.Equal(args[:len(asPrimary)], asPrimary) ||
+		!r.dialer.UsesTLS() && r.dialer.SecondPort().Port == "" {
 		_ = os.Remove(own) // usually absent
 		return usual, nil
 	}

@@ -2,6 +2,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,7 +128,7 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 			}
 		}
 		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d",
-			from, in["master_link_status"], in.Position(), source.Position())
+			cmp.Or(in[info.Link], from), in["master_link_status"], in.Position(), source.Position())
 		return in.Streaming() && !in.Loading() && in.Contains(source.History(), source.Position()), why, nil
 	})
 	if err != nil {

@@ -181,6 +181,9 @@ func (d *Dialer) nameSource(in info.Fields) {
 	for _, member := range cluster.Members {
 		host, port, _ := net.SplitHostPort(member)
 		if (second || port == in["master_port"]) && (host == in["master_host"] || slices.Contains(hostname.Remembered(host), ip)) {
+			if second {
+				in[info.Link] = net.JoinHostPort(host, in["master_port"])
+			}
 			in["master_host"], in["master_port"] = host, port
 			return
 		}
