@@ -204,7 +204,6 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 	if r.Status != model.PartOpen {
 		return ""
 	}
-	repaired := func(st model.Step) bool { return st.ID >= r.FirstStep && st.Rule == model.RuleRepair }
 	for _, n := range r.Updated() {
 		if !n.View.Reachable || n.Carried {
 			continue
@@ -216,6 +215,8 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			continue
 		}
 		for _, svc := range n.View.Status.Services {
+			since := max(r.FirstStep, c.Steps.LastUpdate(n.ID(), svc.Slot))
+			repaired := func(st model.Step) bool { return st.ID >= since && st.Rule == model.RuleRepair }
 			crashed := health.HasExited(svc) && !successor.IsStoppedForSwitchover(c, n, svc) &&
 				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now) && !c.Steps.StoppedToReplaceData(n.ID(), svc)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {

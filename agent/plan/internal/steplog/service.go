@@ -98,6 +98,19 @@ func (l Log) CrashRestarts(node model.NodeID, svc model.ServiceStatus) (restarts
 	return restarts
 }
 
+// LastUpdate returns the ID of the newest step by which a rollout gave a service another version or
+// other parameters, or 0.
+func (l Log) LastUpdate(node model.NodeID, service string) uint64 {
+	last := l.newest(func(st *model.Step) bool {
+		return st.Node == node && st.Service == service && st.Rule == model.RuleUpgrade &&
+			(st.Op == model.OpSwitch || st.Op == model.OpConfigure)
+	})
+	if last == nil {
+		return 0
+	}
+	return last.ID
+}
+
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and no
 // start has finished since. Starts that failed after retriedSince do not count.
 func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
