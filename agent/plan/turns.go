@@ -60,6 +60,10 @@ func (t turn) drop(p *proposal, why string) {
 
 // fail ends a turn that has not been granted, and halts the work on all hosts.
 func (t turn) fail(p *proposal, why string) {
+	if failed := t.c.Steps.FailedAfter(t.At); len(failed) > 0 { // later failures tend to be consequences
+		st := failed[0]
+		why += fmt.Sprintf(" (operation %s on %s failed: %s)", st.Op, t.c.Name(st.Node), model.Brief(st.Outcome.Reason))
+	}
 	p.move(model.Transition{Kind: model.MoveEndTurn, Node: t.n.ID(), Reason: why})
 }
 
@@ -138,7 +142,11 @@ func (t turn) proceed(p *proposal) {
 		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances (see their status); to let "+
 			"other hosts go first, run `ferryman hosts cancel %[1]s`", t.n.Name())
 	case t.n.Primary && len(c.Steps.AbortedFences(t.At)) >= facts.MaxAttempts:
-		t.fail(p, "the switchover was aborted three times (see `ferryman events`)")
+		t.fail(p, "the switchover was aborted three times")
+	case t.n.Primary && slices.ContainsFunc(c.Steps.FailedAfter(t.At), func(st model.Step) bool {
+		return st.Op == model.OpPromote && st.Node != t.n.ID()
+	}):
+		t.fail(p, "a replica could not be promoted, and another switchover would interrupt writes again")
 	case len(stops) > facts.MaxAttempts*len(t.n.Member.Services):
 		t.fail(p, "its services were stopped repeatedly, but the host could not follow; see `ferryman events`")
 	case c.Elapsed(t.Since) >= c.Policy.ProgressDeadline.Std():

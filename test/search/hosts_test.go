@@ -160,6 +160,9 @@ func (c *cluster) hashTurns(h *hasher) {
 
 func editDesired(name string, excuses excuse, edit func(*cluster, *model.Document) bool) []event {
 	return []event{{name, excuses, func(c *cluster) (ok bool) {
+		if m := c.state.Major; m != nil && m.Undo != nil { // the desired state still names the undone version
+			c.excuses |= mayNeedOperator | mayHalt
+		}
 		if c.view.Self != "" {
 			c.publish(func(d *model.Document) { ok = edit(c, d) })
 		}

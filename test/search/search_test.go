@@ -135,6 +135,7 @@ func scenarios() []scenario {
 		{"undo-request", core, withReserve, then(majorUpgrade, undo, slices.Concat(majorAsks, majorChanges))},
 		{"release-fault", core, withReserve, then(majorUpgrade, release, slices.Concat(faults, majorAsks))},
 
+		{"hosts-pass-broken-step", core, everyEngine, then(passes, brokenSteps)},
 		{"hosts-pass-fault", large, everyEngine, then(passes, faults)},
 		{"hosts-during-operation", large, all, then(slices.Concat(operations, bad), slices.Concat(hostWork, stops))},
 		{"hosts-during-major", large, reserves, then(majorUpgrade, slices.Concat(turns, stops), majorEnds)},

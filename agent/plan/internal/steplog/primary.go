@@ -308,6 +308,11 @@ func (l Log) AbortedFences(t time.Time) Attempts {
 	})
 }
 
+// FailedAfter returns the steps that failed after t, except those of backups.
+func (l Log) FailedAfter(t time.Time) Attempts {
+	return l.all(func(st *model.Step) bool { return Failed(st) && st.Outcome.Ended.After(t) && !st.Op.InBackupLane() })
+}
+
 // PrimaryWasPromotedLast reports whether the newest successful promotion was the primary's.
 func (l Log) PrimaryWasPromotedLast() bool {
 	last := l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote && st.Outcome.Done() })
