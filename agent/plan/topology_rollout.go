@@ -53,7 +53,11 @@ func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
 	_, waiting := topology.InWave(u.c, own)
 	return u.c.FirstPlaced(func(o facts.Placed) bool {
 		member, stopped := topology.InWave(u.c, o)
-		return waiting && member && !stopped
+		// The stop of a member whose agent has only just gone silent may still take effect.
+		n, _ := u.c.Node(o.Node)
+		stop := u.c.Steps.Attempts(o.Node, o.Slot, model.OpStop, 0).Last()
+		silent := o.Traits.Grouped && stop != nil && stop.Open() && !n.View.Reachable && u.c.UnreachableFor(n) < facts.ReportGrace
+		return waiting && (member && !stopped || silent)
 	})
 }
 
