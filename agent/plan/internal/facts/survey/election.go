@@ -228,14 +228,15 @@ func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 	})
 }
 
-// MayBeAheadOfAnswers reports whether in is ahead of every answer so far, or is on an unrecorded
-// history, which the primary may have started just before it was lost.
+// MayBeAheadOfAnswers reports whether in is ahead of every promotable node's answer so far, or is
+// on an unrecorded history, which the primary may have started just before it was lost.
 func (e Election) MayBeAheadOfAnswers(in model.Instance) bool {
 	if in.History != "" && e.c.State.Order(in.History) == 0 {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
-		return !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
+		n, _ := e.c.Node(h.Node)
+		return (n.Primary || n.Settings.Promotable()) && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
 	})
 }
 
