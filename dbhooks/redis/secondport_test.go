@@ -108,6 +108,20 @@ func TestSecondPortAddsTLSWithoutARestart(t *testing.T) {
 	replica.inform(paused)
 	replica.start()
 	replica.await(func(in model.Instance) bool { return in.Streaming && in.Following == primary.cfg.Address })
+
+	t.Log("A missing or damaged file neither closes the port nor hides the server.")
+	must(t, os.Remove(filepath.Join(primary.cfg.Dir, dbhooks.ClusterInfoFile)))
+	primary.tended()
+	connectSecurely(primary)
+	primary.inform(wish)
+	must(t, os.WriteFile(filepath.Join(primary.cfg.Dir, certs.SecondPortName), nil, 0o600))
+	restarted := redis.New(primary.cfg)
+	defer restarted.Close()
+	if in, err := restarted.Status(timeout(t)); err != nil || !in.Writable {
+		t.Errorf("with a damaged record: got %q, %v; want a writable primary", in.Reason, err)
+	}
+	primary.tended()
+
 	primary.inform(dbhooks.ClusterInfo{})
 	guard := redis.New(primary.cfg)
 	defer guard.Close()

@@ -31,9 +31,9 @@ const routeTimeout = time.Second
 func (d *Dialer) SecondPort() certs.SecondPort {
 	p, err := certs.ReadSecondPort(d.cfg)
 	if err != nil { // a failed disk must not prevent a fence
-		return d.secondPort.Load()
+		p = d.secondPort.Load()
 	}
-	if wanted := d.wantedSecondPort(); p.Port == "" && wanted.Only { // the record was deleted
+	if wanted := d.wantedSecondPort(); p.Port == "" && wanted.Only { // the record was deleted or damaged
 		p = wanted
 	}
 	d.secondPort.Store(p)
