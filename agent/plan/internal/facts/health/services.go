@@ -13,8 +13,12 @@ import (
 
 // Serves reports whether stopping n could reduce the cluster's service. An unhealthy database still
 // serves if it replicates, accepts writes or cannot be observed. A fenced one serves until another
-// node accepts writes.
+// node accepts writes. So does a running replica while the primary is unreachable, because a
+// failover may need it.
 func Serves(c *facts.Cluster, n upgrade.Node) bool {
+	if in, live := c.LiveInstance(n); live && in.Initialised && c.State.Primary.Node != "" && !c.PrimaryReachable() {
+		return true
+	}
 	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
 }
 
