@@ -162,7 +162,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	// Wait longer if, without more answers, the old primary would be chosen and would fail again.
 	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From) || f.favorsBrokenPrimary() ||
 		f.Cause == model.CauseIsolated
-	if needed || f.election.MayBeAheadOfAnswers(svc.Instance) {
+	if needed || f.election.MayBeAheadOf(f.verdict.Node, svc.Instance) {
 		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
 	}
 	asked := c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
@@ -174,11 +174,11 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 }
 
 // wasAhead reports whether svc, a replica that hangs or is being restarted, was last seen ahead of
-// every answer so far. It is false once the survey has lasted for SurveyPatience.
+// the leading candidate. It is false once the survey has lasted for SurveyPatience.
 func (f failover) wasAhead(svc model.ServiceStatus) bool {
 	first := f.c.Steps.ByID(f.Survey)
 	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience &&
-		svc.Instance.History != "" && f.election.MayBeAheadOfAnswers(svc.Instance)
+		svc.Instance.History != "" && f.election.MayBeAheadOf(f.verdict.Node, svc.Instance)
 }
 
 // favorsBrokenPrimary reports whether the answers so far would elect the old primary again,

@@ -33,7 +33,7 @@ type Policy struct {
 	Head   uint64
 	// Named is the only candidate, if it is set.
 	Named model.NodeID
-	// Consent accepts the loss of writes that no eligible node has.
+	// Consent accepts the loss of writes that no eligible node has and no excluded node can send.
 	Consent bool
 }
 
@@ -75,7 +75,7 @@ func Decide(e Evidence, p Policy) Verdict {
 			}
 		case v.Outcome == CatchUp:
 			catchUp = cmp.Or(catchUp, v)
-		case v.Ahead == "" && !n.Excluded:
+		case (v.Ahead == "" || p.Consent) && n.HasData && !n.Excluded:
 			refused = cmp.Or(refused, v)
 		default:
 			behind = cmp.Or(behind, v)
@@ -135,6 +135,9 @@ func (e Evidence) judge(c Node, p Policy) Verdict {
 		return Verdict{Outcome: Wait, Node: c.ID, Reason: c.Ineligible}
 	case rival.HasData:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: rival.ID, Reason: rival.Name + " is ahead of " + c.Name}
+	case source.ID != "" && p.Consent:
+		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: source.ID, Reason: fmt.Sprintf(
+			"%s has writes that %s cannot fetch, and is promoted only by `ferryman failover %[1]s`", source.Name, c.Name)}
 	case !proven && !p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Reason: cmp.Or(doubt, fmt.Sprintf(
 			"other replicas may have acknowledged writes that %s lacks (positions reported: %d, required: %d)",

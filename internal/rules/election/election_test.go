@@ -71,6 +71,10 @@ func TestDecideChoosesTheFailoverCandidate(t *testing.T) {
 		{"no catch-up if the excluded node cannot send", nodes(a, replica("b", 20, excluded, disconnected)), Policy{Required: 2}, NeedsConsent, "a", ""},
 		{"no catch-up if the candidate cannot fetch", nodes(replica("a", 10, disconnected), replica("b", 20, excluded)),
 			Policy{Required: 2}, NeedsConsent, "a", ""},
+		{"consent alone does not give up writes that the candidate cannot fetch",
+			nodes(replica("p", 10, primary, disconnected), replica("b", 20, excluded)), Policy{Required: 1, Consent: true}, NeedsConsent, "p", "b"},
+		{"an empty node does not hide that reason", nodes(replica("e", 0, empty, ineligible, disconnected),
+			replica("a", 10, disconnected), replica("b", 20, excluded)), Policy{Required: 3, Consent: true}, NeedsConsent, "a", "b"},
 		{"no catch-up if the quorum would still be missing", nodes(a, replica("b", 20, excluded)), Policy{Required: 3}, NeedsConsent, "a", ""},
 
 		{"lag at the limit", nodes(a), Policy{Head: 15, MaxLag: 5}, Promote, "a", ""},

@@ -81,12 +81,12 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	c := e.c
 	in, live := c.LiveInstance(n)
 	node := positions.Contender(c, n, answered(h))
-	if h.Rank == 3 || e.f.By != "" && e.followedUnreportedPromotion(h) {
+	if h.Rank == 3 || e.f.By != "" && e.isFromUnreportedPromotion(h) {
 		node.Order = math.MaxInt
 	}
 	node.Candidate = n.Member.Want != model.WantMaintenance && !n.Member.Lost
 	node.Ineligible, node.Inconclusive, node.Failed = e.objection(n, h), e.whyInconclusive(h, in), n.Primary
-	node.Replicates = live && !n.Primary && h.Rank > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
+	node.Replicates = live && !n.Primary && node.Order > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
 	node.Supplies = n.Incompatible != "" // State.CannotReplace does not know that it is excluded
 	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
 	switch {
@@ -100,15 +100,18 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	return node
 }
 
-// followedUnreportedPromotion reports whether h is on an unrecorded history that it can only have
-// streamed from the old primary, whose last promotion has no outcome. State.CannotReplace cannot
-// see that, so it takes an operator's consent to promote this node.
-func (e Election) followedUnreportedPromotion(h model.Held) bool {
+// isFromUnreportedPromotion reports whether h is on an unrecorded history that the last promotion,
+// which has no outcome, must have started: h is the answer of the promoted node, or of a replica
+// that streamed from it. State.CannotReplace cannot see that, so it takes an operator's consent to
+// promote this node.
+func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	last := e.c.Steps.LastPromotion()
+	if h.History == "" || e.c.State.Order(h.History) > 0 || last == nil || last.Outcome.Done() {
+		return false
+	}
 	// A Redis replica takes on the new ID before it has caught up.
 	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool { return o.Rank > 0 && o.Position > h.Position })
-	return !behind && h.History != "" && e.c.State.Order(h.History) == 0 && last != nil && last.Node == e.f.From &&
-		!last.Outcome.Done() && e.KeptRunning(h.Node) && e.promotedByHand(h) == ""
+	return !behind && (h.Node == last.Node || last.Node == e.f.From && e.KeptRunning(h.Node)) && e.promotedByHand(h) == ""
 }
 
 // objection returns why n, whose answer is h, must not be promoted, or "".
@@ -228,15 +231,14 @@ func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 	})
 }
 
-// MayBeAheadOfAnswers reports whether in is ahead of every promotable node's answer so far, or is
-// on an unrecorded history, which the primary may have started just before it was lost.
-func (e Election) MayBeAheadOfAnswers(in model.Instance) bool {
+// MayBeAheadOf reports whether in is ahead of the answer of best, the leading candidate so far, or
+// is on an unrecorded history, which the primary may have started just before it was lost.
+func (e Election) MayBeAheadOf(best model.NodeID, in model.Instance) bool {
 	if in.History != "" && e.c.State.Order(in.History) == 0 {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
-		n, _ := e.c.Node(h.Node)
-		return (n.Primary || n.Settings.Promotable()) && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
+		return h.Node == best && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
 	})
 }
 
