@@ -1,17 +1,24 @@
 package postgres_test
 
 import (
+	"crypto/tls"
+	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/dbca"
+	"ferryman/internal/engines/handback"
 	"ferryman/model"
 )
 
@@ -79,4 +86,77 @@ func TestPrimaryWithAnUnexpectedIssuer(t *testing.T) {
 		t.Fatalf("with tls_ca_file, after managed TLS was turned off: %v", err)
 	}
 	c.Close()
+}
+
+// certify gives the server a certificate from a CA that is three years old.
+func (n *instance) certify() dbhooks.ClusterInfo {
+	n.t.Helper()
+	ca, err := dbca.Create(n.cfg.Dir, "shop", time.Now().Add(-3*dbca.ServerLife))
+	succeed(n.t, err)
+	cluster := dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(ca), Trusted: []string{string(ca)}}}
+	n.setCluster(cluster)
+	n.untilWithUpkeep("it has a certificate", func(in model.Instance) bool { return in.TLS != nil && in.TLS.Issuer != "" })
+	return cluster
+}
+
+// presentedUntil returns the expiry of the certificate that a client gets if it trusts only ca.
+func (n *instance) presentedUntil(ca string) time.Time {
+	n.t.Helper()
+	path := filepath.Join(n.t.TempDir(), "ca.pem")
+	succeed(n.t, os.WriteFile(path, []byte(ca), 0o600))
+	config, err := pgconn.ParseConfig("postgres://postgres@" + n.cfg.Address + "/postgres?sslmode=verify-full&sslrootcert=" + path)
+	succeed(n.t, err)
+	config.Password = password
+	c, err := pgconn.ConnectConfig(n.t.Context(), config)
+	succeed(n.t, err)
+	defer c.Close(n.t.Context())
+	return c.Conn().(*tls.Conn).ConnectionState().PeerCertificates[0].NotAfter
+}
+
+func TestExpiredCertificateIsRenewedBeforeAStart(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	cluster := n.certify()
+	for _, cluster.Paused = range []bool{false, true} {
+		n.setCluster(cluster)
+		n.stopWith(syscall.SIGINT)
+		order := dbca.NewOrder(cluster.TLS.Signer, n.cfg.Address, nil, dbca.ServerLife)
+		succeed(t, order.Issue(n.cfg.Dir, time.Now().Add(-2*dbca.ServerLife)))
+		if n.start(); !cluster.Paused {
+			n.promoteAt(1)
+		}
+		if end := n.presentedUntil(cluster.TLS.Signer); time.Until(end) < dbca.ServerLife/2 {
+			t.Errorf("paused: %t: the certificate expires at %s", cluster.Paused, end)
+		}
+	}
+}
+
+func TestHandBackThatMovesTheDataKeepsTheCertificate(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	cluster := n.certify()
+	cluster.Paused = true
+	n.setCluster(cluster)
+	moved := n.cfg
+	moved.Dir += "-moved"
+	succeed(t, handback.Move(n.cfg.Dir, moved.Dir))
+	var plan handback.Plan
+	succeed(t, postgres.New(moved).PlanHandBack(t.Context(), &plan), plan.Run(t.Context()))
+	n.awaitAnswer(dbca.ServerFile(moved.Dir), "show ssl_cert_file")
+	if end := n.presentedUntil(cluster.TLS.Signer); time.Until(end) < 10*dbca.ServerLife {
+		t.Errorf("the certificate expires at %s", end)
+	}
+}
+
+func TestReplacedCertificateMayBeDeleted(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	path := filepath.Join(n.ask("show data_directory"), "postgresql.conf")
+	text, err := os.ReadFile(path)
+	succeed(t, err, os.WriteFile(path, append(text, "\nssl = on\nssl_cert_file = 'deleted.crt'\n"...), 0o600))
+	n.untilWithUpkeep("it misses the file", func(in model.Instance) bool { return strings.Contains(fmt.Sprint(in), "deleted.crt") })
+	n.certify()
+	if in, err := n.Status(t.Context()); err != nil || strings.Contains(fmt.Sprint(in), "deleted.crt") {
+		t.Errorf("got %+v, %v; want no problem with a file that the server does not load", in, err)
+	}
 }

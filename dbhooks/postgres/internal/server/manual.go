@@ -62,6 +62,7 @@ func (c *Controller) prepareManualStart(
 	if err != nil {
 		return nil, err
 	}
+	c.settings.RenewExistingCertificate(ctx)
 	c.settings.WriteArchiveFiles(ctx, st, data, parameters)
 	options, err := c.settings.CommandLineSettings(ctx)
 	if err != nil {

@@ -40,6 +40,10 @@ func (m *Manager) findAuthFiles(data string) (f authFiles) {
 	for name, value := range parameters {
 		all[strings.ToLower(name)] = value
 	}
+	issued, _ := m.certificateSettings(parameters)
+	for _, s := range issued {
+		all[s.Name] = s.Value
+	}
 	absolute := func(path string) string {
 		if filepath.IsAbs(path) {
 			return path

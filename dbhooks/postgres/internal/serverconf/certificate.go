@@ -56,6 +56,14 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	m.renewal.Store(failure)
 }
 
+// RenewExistingCertificate renews the certificate that the server has, if that is due. It issues no
+// first one, so it changes no setting.
+func (m *Manager) RenewExistingCertificate(ctx context.Context) {
+	if dbca.ReadServer(m.cfg.Dir) != nil {
+		m.renewCertificate(ctx, dbca.ServerLife)
+	}
+}
+
 // AwaitCAKey gives the agent a moment to fetch the key for a first certificate. libpq does not try
 // the next host after a server has failed verification.
 func (m *Manager) AwaitCAKey(ctx context.Context) {

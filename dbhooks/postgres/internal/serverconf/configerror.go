@@ -18,6 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/dbca"
 )
 
 // configCheck caches whether the server could start with the host's configuration.
@@ -43,7 +44,7 @@ func (m *Manager) ConfigProblem(ctx context.Context, data string) string {
 		return last.problem
 	}
 	paths := appendConfigFiles(
-		[]string{filepath.Join(data, conf.AutoName), filepath.Join(m.cfg.Dir, files.ParametersName)},
+		[]string{filepath.Join(data, conf.AutoName), filepath.Join(m.cfg.Dir, files.ParametersName), dbca.ServerFile(m.cfg.Dir)},
 		m.data.HostConfig(data), 0)
 	next := configVerdict{files: paths, stamp: files.Stamp(paths...), at: time.Now()}
 	next.auth = m.findAuthFiles(data)

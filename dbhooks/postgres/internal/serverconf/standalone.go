@@ -90,13 +90,7 @@ func (m *Manager) PlanStandalone(
 		return err
 	}
 	fixed = slices.DeleteFunc(fixed, func(f conf.Setting) bool { return f.Name == conf.RestoreSetting })
-	if tls, _ := m.certificateSettings(s.parameters); tls != nil && s.running["ssl_cert_file"] == dbca.ServerFile(m.cfg.Dir) {
-		fixed = append(fixed, tls...)
-		p.Do("renew the server's certificate until its CA expires", func(ctx context.Context) error {
-			m.renewCertificate(ctx, dbca.LongestLife)
-			return m.RenewalError()
-		})
-	}
+	fixed = append(fixed, s.planCertificate()...)
 	if s.archive, err = m.planStandaloneArchive(p, s.pgdata, s.parameters); err != nil {
 		return err
 	}
@@ -115,6 +109,25 @@ func (m *Manager) PlanStandalone(
 		return s.switchRunningServer(ctx, config)
 	})
 	return nil
+}
+
+// planCertificate returns the settings that keep Ferryman's certificate, if the server presents it.
+func (s standalone) planCertificate() []conf.Setting {
+	tls, _ := s.certificateSettings(s.parameters)
+	path, certificate := dbca.ServerFile(s.cfg.Dir), dbca.ReadServer(s.cfg.Dir)
+	switch {
+	case tls == nil || certificate == nil || !files.Same(s.running["ssl_cert_file"], path): // the data may have moved
+		return nil
+	case s.dialer.ManagedTLS() == nil:
+		s.plan.Note("the certificate in %s is not renewed, because database.tls.managed is off; replace it before %s",
+			path, certificate.NotAfter.Format(time.DateOnly))
+	default:
+		s.plan.Do("renew the server's certificate until its CA expires", func(ctx context.Context) error {
+			s.renewCertificate(ctx, dbca.LongestLife)
+			return s.RenewalError()
+		})
+	}
+	return tls
 }
 
 // planHostConfig plans postgresql.conf, and removes the interlock from every file that includes it.
