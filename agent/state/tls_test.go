@@ -69,3 +69,30 @@ func TestSecondPortChangesWhileRedisRuns(t *testing.T) {
 		{"moved to the address", cluster(both, true), wanting(2, model.TLSPolicy{Managed: true}), "only while the cluster is stopped"},
 	})
 }
+
+func TestOwnCertificatesStayUntilEveryHostHasTheKey(t *testing.T) {
+	t.Parallel()
+	cluster := func(withoutKey string) model.State {
+		s := bootstrapped(t)
+		s.Format = model.FormatDatabaseCA
+		s = apply(t, s, accept(model.Document{Generation: 1, Nodes: 3,
+			Database: model.Database{Engine: "postgresql", Parameters: map[string]string{"ssl_cert_file": "own.crt"}}}))
+		s.Initialised, s.DatabaseCA = true, &model.DatabaseCA{Current: "ca", Nodes: map[model.NodeID]model.CertifiedNode{}}
+		for id, m := range s.Members {
+			m.Services = []model.Service{{Address: m.Name + ":5432"}}
+			if s.Members[id] = m; m.Name != withoutKey {
+				s.DatabaseCA.Nodes[id] = model.CertifiedNode{Holds: model.Fingerprint("ca")}
+			}
+		}
+		return s
+	}
+	withoutCA := cluster("")
+	withoutCA.DatabaseCA = nil
+	managed := accept(model.Document{Generation: 2, Nodes: 3,
+		Database: model.Database{Engine: "postgresql", TLS: model.TLSPolicy{Managed: true}}})
+	try(t, []row{
+		{"all hosts have it", cluster(""), managed, ""},
+		{"one lacks it", cluster("n1"), managed, "n1 would be left without a certificate"},
+		{"there is no CA", withoutCA, managed, "--create"},
+	})
+}

@@ -4,14 +4,14 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"ferryman/agent/state/internal/txn"
 	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 
-// checkTLSChange refuses a change that would lock the clients and replicas out of running servers,
-// if these cannot offer TLS and plaintext on one port.
+// checkTLSChange refuses a change that would lock the clients and replicas out of running servers.
 func checkTLSChange(s model.State, d model.Document) error {
 	if s.Accepted == nil || !s.Initialised || s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped && s.Unmanaged == nil {
 		return nil
@@ -19,6 +19,8 @@ func checkTLSChange(s model.State, d model.Document) error {
 	engine := builtin.Resolve(cmp.Or(d.Database.Engine, s.Accepted.Document.Database.Engine))
 	atOwnAddress := func(p model.TLSPolicy) bool { return p.Managed && p.Port == 0 }
 	switch old, next := s.TLSPolicy(), d.Database.TLS; {
+	case !engine.TLSOnly && next.Managed && configuresTLS(s.Accepted.Document.Database):
+		return checkCAKeys(s)
 	case !engine.TLSOnly:
 	case atOwnAddress(old) != atOwnAddress(next):
 		return txn.Refuse("a server's address can change between TLS and plaintext only while the cluster is stopped, "+
@@ -28,6 +30,28 @@ func checkTLSChange(s model.State, d model.Document) error {
 		return txn.Refuse("database.tls.port cannot change while it is the only port; change database.tls.only separately")
 	case next.Only && !old.Only:
 		return checkSecondPorts(s)
+	}
+	return nil
+}
+
+// configuresTLS reports whether db has parameters that database.tls.managed would replace.
+func configuresTLS(db model.Database) bool {
+	for name := range db.Parameters {
+		if strings.EqualFold(name, "ssl") || strings.EqualFold(name, "ssl_cert_file") {
+			return true
+		}
+	}
+	return false
+}
+
+// checkCAKeys refuses to remove the operator's certificates before every host can issue its own.
+func checkCAKeys(s model.State) error {
+	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
+		if m := s.Members[id]; len(m.Services) > 0 && !m.Lost && (s.DatabaseCA == nil || s.DatabaseCA.Nodes[id].Holds == "") {
+			return txn.Refuse("the database on %s would be left without a certificate, because its host lacks the "+
+				"database CA's key; run `ferryman certs database-ca --create` and wait a few seconds, or see "+
+				"`ferryman status`", m.Name)
+		}
 	}
 	return nil
 }
