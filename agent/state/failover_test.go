@@ -105,6 +105,8 @@ func TestBeginFailover(t *testing.T) {
 		{"operator: refused for an unknown node", manual, dead("n9"), "ferryman nodes"},
 		{"operator: refused before there is a primary", bootstrapped(t), dead(""), "no primary yet"},
 		{"operator: a running failover can be forced", failingOver(t, enforced(t)), dead("n3"), ""},
+		{"operator: it can keep the old primary", failingOverIn(t, model.FormatCauses), dead("n1"), ""},
+		{"operator: but not beside older agents", failingOverIn(t, model.FormatOperations), dead("n1"), "is the current primary"},
 		{"operator: a plain request is refused during a failover", failingOver(t, enforced(t)), ask(model.RequestFailover, nil), "a failover is already in progress"},
 	})
 
@@ -504,4 +506,11 @@ func TestForcedFailoverNeedsAFence(t *testing.T) {
 		t.Errorf("a fence was recorded without proof, or the failover is not forced: %+v", s.Failover)
 	}
 	apply(t, ended(t, apply(t, s, steps(kill)), model.Result{}), moves(fence))
+}
+
+func failingOverIn(t *testing.T, format uint32) model.State {
+	t.Helper()
+	s := failingOver(t, enforced(t))
+	s.Format = format
+	return s
 }

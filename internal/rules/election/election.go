@@ -137,7 +137,8 @@ func (e Evidence) judge(c Node, p Policy) Verdict {
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: rival.ID, Reason: rival.Name + " is ahead of " + c.Name}
 	case source.ID != "" && p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: source.ID, Reason: fmt.Sprintf(
-			"%s has writes that %s cannot fetch, and is promoted only by `ferryman failover %[1]s`", source.Name, c.Name)}
+			"%s cannot fetch the last writes from %s, and %s; `ferryman failover %[2]s` keeps them, and "+
+				"`ferryman failover %[1]s` gives them up", c.Name, source.Name, cmp.Or(source.Ineligible, "that node is excluded"))}
 	case !proven && !p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Reason: cmp.Or(doubt, fmt.Sprintf(
 			"other replicas may have acknowledged writes that %s lacks (positions reported: %d, required: %d)",

@@ -120,7 +120,9 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 		if err != nil {
 			return err
 		}
-		if m.Witness || m.Lost || m.ID == tx.State.Primary.Node {
+		// Naming the old primary gives up the writes of a replica that may not be promoted.
+		mayKeepRole := tx.State.Failover != nil && tx.State.Format >= model.FormatCauses
+		if m.Witness || m.Lost || m.ID == tx.State.Primary.Node && !mayKeepRole {
 			return txn.Refuse("%s cannot be promoted: it is the current primary, a witness or a lost node; "+
 				"name a replica to promote",
 				m.Name)

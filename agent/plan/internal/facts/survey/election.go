@@ -109,8 +109,10 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	if h.History == "" || e.c.State.Order(h.History) > 0 || last == nil || last.Outcome.Done() {
 		return false
 	}
-	// A Redis replica takes on the new ID before it has caught up.
-	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool { return o.Rank > 0 && o.Position > h.Position })
+	// A Redis server gets a new ID when it restarts, and a replica before it has caught up.
+	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
+		return o.Position > h.Position && (o.Rank > 0 || h.Node == last.Node && o.History != h.History)
+	})
 	return !behind && (h.Node == last.Node || last.Node == e.f.From && e.KeptRunning(h.Node)) && e.promotedByHand(h) == ""
 }
 
