@@ -34,10 +34,12 @@ type appCreator struct {
 	networks []string
 	reset    bool
 	db       engine.Applications
+	// agentRole is database.username.
+	agentRole string
 }
 
 func appCreateCommand() *cobra.Command {
-	var a appCreator
+	a := appCreator{desiredEditor: desiredEditor{incidental: true}}
 	c := &cobra.Command{Use: "create NAME", Short: "Create a PostgreSQL database, its owner and its access rule", Args: cobra.ExactArgs(1),
 		Long: `Create a role and a database with this name, admit the role to that database, and print a
 connection string that follows the primary. Run it as root on any database host.
@@ -90,6 +92,9 @@ func (a *appCreator) create() error {
 	r, password, isSet := a.before, rand.Text(), false
 	// CREATE DATABASE can take long, and is not worth interrupting.
 	if isSet, err = a.db.CreateApplication(a.cmd.Context(), primary, a.name, password, a.reset); err != nil {
+		if exists && !a.reset { // applications may be using its password
+			return fmt.Errorf("%w; fix that, and repeat the command", err)
+		}
 		return fmt.Errorf("%w; fix that, and repeat the command with --new-password", err)
 	} else if !isSet {
 		password = ""
@@ -120,6 +125,7 @@ func (a *appCreator) openEngine() error {
 	for _, db := range cfg.All() {
 		e, err := database.OpenEngine(a.cmd.Context(), db)
 		if a.db, _ = e.(engine.Applications); a.db != nil || err != nil {
+			a.agentRole = db.Username
 			return err
 		}
 	}
@@ -191,5 +197,21 @@ func (a *appCreator) rulesOfHosts() (common []string, err error) {
 		}
 		common = rules
 	}
-	return common, nil
+	return common, checkNotHidden(common, a.agentRole)
+}
+
+// withoutPassword matches a rule that admits role postgres over TCP without its stored password.
+var withoutPassword = regexp.MustCompile(`^host\w*\s+\S+\s+(\S+,)?(all|"?postgres"?)(,\S+)?\s+[^#]*` +
+	`\s(trust|ident|cert|gss|ldap|radius|pam)(\s|$)`)
+
+// checkNotHidden refuses rules that would be hidden by those for the agents, which precede
+// database.access. That matters only if the agents share the role postgres with other clients.
+func checkNotHidden(rules []string, agentRole string) error {
+	i := slices.IndexFunc(rules, withoutPassword.MatchString)
+	if i < 0 || agentRole != "" && agentRole != "postgres" {
+		return nil
+	}
+	return fmt.Errorf("%w: the agents' rules would precede %q, so role postgres would have to log in as they do from the "+
+		"cluster's hosts; give the agents their own role in database.username, or set database.access first",
+		model.ErrRefused, rules[i])
 }

@@ -28,6 +28,8 @@ type desiredEditor struct {
 	yes bool
 	dry bool
 	out string // --out; if set, the result is saved there and not published
+	// incidental marks a command whose user does not expect it to roll out other changes.
+	incidental bool
 
 	cmd    *cobra.Command
 	client *rpc.ControlClient
