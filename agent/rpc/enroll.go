@@ -244,6 +244,10 @@ type Invitation struct {
 	// Each is zero if it is unknown.
 	Memory      model.Bytes `json:"memory,omitempty"`
 	FixedMemory model.Bytes `json:"fixedMemory,omitempty"`
+	// HealthListen, TelemetryListen and BackupDirectories are the member's own settings.
+	HealthListen      string   `json:"healthListen,omitempty"`
+	TelemetryListen   string   `json:"telemetryListen,omitempty"`
+	BackupDirectories []string `json:"backupDirectories,omitempty"`
 	// HasSecrets reports that the token can fetch the secrets from this member, once.
 	HasSecrets bool `json:"hasSecrets,omitempty"`
 	// Secrets is set only in response to a SecretsProof.

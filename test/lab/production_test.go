@@ -167,6 +167,10 @@ func (s *productionTest) repeatCommands(t *testing.T) {
 	s.mustFail(t, "n1", "ferryman app create ferryman", "superuser")
 	s.run(t, harness.PrimaryHost(s.currentReport(t)), localPsql+"'create role readers'")
 	s.mustFail(t, "n1", "ferryman app create readers", "lacks LOGIN")
+	s.ferryman(t, "n1", "desired set database.failover.mode=manual --wait")
+	s.mustFail(t, "n1", "ferryman review --ignore tls", "failover")
+	s.ferryman(t, "n1", "review --ignore failover")
+	s.ferryman(t, "n1", "desired set database.failover.mode=automatic --wait")
 	s.checkWrites(t, false)
 }
 
@@ -263,6 +267,13 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 	}))
 	s.run(t, spareHost, "test -s /etc/ferryman/backup/encryption-key")
 	labHosts = append(labHosts, spareHost)
+	s.ferryman(t, spareHost, "switchover --yes "+old)
+	harness.Slow.Until(t, "a load balancer finds the new host", func() error {
+		_, err := s.try(spareHost, "bash", "-c", `exec 3<>/dev/tcp/localhost/8008; printf 'GET /primary HTTP/1.0\r\n\r\n' >&3; grep -q '200 OK' <&3`)
+		return err
+	})
+	s.ferryman(t, spareHost, "backups create") // which needs its WAL in the archive
+	s.ferryman(t, spareHost, "switchover --yes "+labHosts[0])
 	s.checkWrites(t, true)
 }
 

@@ -2,6 +2,7 @@
 package invitation
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,6 +102,10 @@ func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 	out := rpc.Invitation{Cluster: s.Cluster, Served: source.URL != "", Signed: len(source.TrustedKeys) > 0}
 	if all := d.Config.All(); len(all) > 0 {
 		out.Engine, out.Username = all[0].Engine, all[0].Username
+	}
+	out.TelemetryListen, out.BackupDirectories = d.Config.Telemetry.Listen, d.Config.Backups.Directories
+	for _, db := range d.Config.All() {
+		out.HealthListen = cmp.Or(out.HealthListen, db.HealthListen)
 	}
 	nodes := 0
 	for _, n := range rpc.Present(s) {

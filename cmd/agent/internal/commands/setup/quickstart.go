@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"ferryman/agent/config"
@@ -138,6 +137,7 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 	enrolled, err := q.isEnrolled()
 	if err == nil && !enrolled {
 		if err = q.inspect(ctx); err == nil {
+			q.Inherit() // only once, so that the operator sees all that is written
 			changes, err = quickstart.Plan(q.Request)
 		}
 	}
@@ -367,14 +367,6 @@ func (q *quickStart) inviteOthers(client *rpc.ControlClient, s model.State) erro
 	}
 	if q.choice.Unit != "" {
 		command += " --unit " + q.choice.Unit
-	}
-	for _, flag := range [][2]string{{"health", q.HealthListen}, {"telemetry", q.TelemetryListen}} {
-		if strings.HasPrefix(flag[1], ":") { // any other address is this host's own
-			command += " --" + flag[0] + "-listen " + flag[1]
-		}
-	}
-	for _, dir := range q.BackupDirs {
-		command += " --backup-directory " + dir
 	}
 	if len(s.Accepted.Document.Database.Roles) > 0 {
 		command += " --roles ROLE,..."

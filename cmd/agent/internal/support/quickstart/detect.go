@@ -4,9 +4,12 @@ package quickstart
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -110,12 +113,22 @@ func (r *Request) Measure(ctx context.Context) {
 		instances += uint64(min(len(other.All()), 1))
 	}
 	memory := proc.MemoryLimit() / instances
-	limits, _ := r.Host.Run(ctx, "", "", "systemctl", "show", "--value", "-p", "MemoryMax,MemoryHigh", r.Services[0].Unit)
-	for text := range strings.FieldsSeq(limits) {
-		if limit, err := strconv.ParseUint(text, 10, 64); err == nil { // otherwise it is "infinity"
-			memory = min(memory, limit)
+	for unit := r.Services[0].Unit; unit != ""; {
+		properties, _ := r.Host.Run(ctx, "", "", "systemctl", "show", "-p", "MemoryMax,MemoryHigh,Slice", "--", unit)
+		unit = ""
+		for property := range strings.FieldsSeq(properties) {
+			if name, value, _ := strings.Cut(property, "="); name == "Slice" {
+				unit = value
+			} else if limit, err := strconv.ParseUint(value, 10, 64); err == nil { // otherwise it is "infinity"
+				memory = min(memory, limit)
+			}
 		}
 	}
-	_, disk, _ := diskspace.Of(r.Services[0].Settings["data_dir"]) // zero keeps the default
+	dir := r.Services[0].Settings["data_dir"]
+	_, disk, err := diskspace.Of(dir) // zero keeps the default
+	for errors.Is(err, fs.ErrNotExist) && filepath.IsAbs(dir) {
+		dir = filepath.Dir(dir)
+		_, disk, err = diskspace.Of(dir)
+	}
 	r.Memory, r.Disk = model.Bytes(memory), model.Bytes(disk/instances)
 }

@@ -162,6 +162,8 @@ func TestPlan(t *testing.T) {
 			want: "cannot be moved aside", not: "systemctl"},
 		"no secrets": {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql"}}, want: "--with-secrets"},
 		"signed":     {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql", Signed: true}}, want: "never taken from another host"},
+		"a small host": {request: Request{Memory: 3 << 30, Invitation: &rpc.Invitation{Engine: "postgresql", Memory: 8 << 30, FixedMemory: 2 << 30}},
+			want: "use a host with twice that", not: "systemctl"},
 		"a backup secret": {request: Request{Invitation: invited(rpc.Secrets{Password: []byte("p"), Backups: []rpc.BackupSecret{{Name: "encryption-key", Content: []byte("k")}}})},
 			want: "encryption-key of \"postgres\": k"},
 		"peer sends a path traversal as a secret set": {request: Request{Invitation: invited(rpc.Secrets{Backups: []rpc.BackupSecret{{Set: "..", Name: "encryption-key"}}})},
@@ -230,5 +232,29 @@ func TestManuallyConfiguredHostIsNotChanged(t *testing.T) {
 		if _, err := Base(filepath.Join(root, "agent.yaml")); !strings.Contains(fmt.Sprint(err), "already configured") {
 			t.Errorf("%v: got %v, want a refusal", files, err)
 		}
+	}
+}
+
+// limitedHost answers `systemctl show` for the unit in the last argument.
+type limitedHost struct {
+	Host
+	properties map[string]string
+}
+
+func (h limitedHost) Run(_ context.Context, _, _ string, argv ...string) (string, error) {
+	return h.properties[argv[len(argv)-1]], nil
+}
+
+func TestMeasureAllowsForSlicesAndANewDirectory(t *testing.T) {
+	r := Request{
+		Services: []engine.Installation{{Unit: "db.service", Settings: map[string]string{"data_dir": t.TempDir() + "/new/db"}}},
+		Host: limitedHost{properties: map[string]string{
+			"db.service": "Slice=db.slice\nMemoryHigh=infinity\nMemoryMax=4096\n",
+			"db.slice":   "Slice=-.slice\nMemoryHigh=2048\nMemoryMax=infinity\n",
+			"-.slice":    "Slice=\nMemoryHigh=infinity\nMemoryMax=infinity\n",
+		}},
+	}
+	if r.Measure(t.Context()); r.Memory != 2048 || r.Disk == 0 {
+		t.Errorf("got %d bytes of memory and %d of disk, want 2048 and the size of the file system", r.Memory, r.Disk)
 	}
 }
