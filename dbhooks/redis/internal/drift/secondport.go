@@ -27,7 +27,7 @@ func (w *Watcher) tendSecondPort(ctx context.Context, wanted certs.SecondPort) e
 			return
 		}
 		if err = db.ConfigSet(ctx, name, port).Err(); err != nil {
-			err = fmt.Errorf("cannot set %s to %s: %w", name, port, err)
+			err = fmt.Errorf("cannot set %s to %s: %w; see the server's log, and whether another program uses the port", name, port, err)
 		}
 	}
 	if _, own, _ := net.SplitHostPort(w.cfg.Bind()); !wanted.Only {

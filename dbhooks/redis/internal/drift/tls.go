@@ -82,8 +82,7 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 	// Without members, the cluster's wish is unknown, and the ports stay as they are.
 	if !w.dialer.UsesTLS() && len(cluster.Members) > 0 && (second.Port == "" || v.loaded != "") {
 		if failed := w.tendSecondPort(ctx, second); failed != nil {
-			v.warnings = append(v.warnings, fmt.Sprintf("database.tls.port is not in effect: %v; make sure that no "+
-				"other program uses that port", failed))
+			v.warnings = append(v.warnings, fmt.Sprintf("database.tls.port is not in effect: %v", failed))
 		}
 	}
 	if status, failed := w.observeTLS(ctx, cluster.TLS); failed == nil {

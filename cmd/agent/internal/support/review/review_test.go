@@ -127,3 +127,30 @@ func TestNames(t *testing.T) {
 		t.Errorf("got %+v, want findings for n2 and n3", found)
 	}
 }
+
+func TestFindingsAboutTLS(t *testing.T) {
+	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	soon, later := now.AddDate(0, 0, 29), now.AddDate(0, 0, 31)
+	for _, tt := range []struct {
+		policy model.TLSPolicy
+		status model.TLSStatus
+		want   string
+	}{
+		{model.TLSPolicy{}, model.TLSStatus{Ends: later}, ""},
+		{model.TLSPolicy{}, model.TLSStatus{Ends: soon}, "valid only until 2027-01-30"},
+		{model.TLSPolicy{}, model.TLSStatus{}, "offers no TLS"},
+		{model.TLSPolicy{}, model.TLSStatus{Ends: later, Unverified: true}, "does not verify"},
+		{model.TLSPolicy{Port: 6380}, model.TLSStatus{Ends: later, Unverified: true}, "replication to n2 uses plaintext"},
+		{model.TLSPolicy{Port: 6380}, model.TLSStatus{Ends: later}, "also accept plaintext"},
+		{model.TLSPolicy{Port: 6380, Only: true}, model.TLSStatus{Ends: later}, ""},
+	} {
+		r := cluster("a", "b", "c")
+		v := r.View.Nodes["n2"]
+		v.Status.Services = []model.ServiceStatus{{Instance: model.Instance{TLS: &tt.status}}}
+		r.Time, r.View.Nodes["n2"], r.State.Accepted.Document.Database.TLS = now, v, tt.policy
+		found := slices.DeleteFunc(Cluster(r), func(f Finding) bool { return f.Topic != "tls" })
+		if len(found) != min(1, len(tt.want)) || !strings.Contains(fmt.Sprint(found), tt.want) {
+			t.Errorf("%+v: got %+v", tt, found)
+		}
+	}
+}
