@@ -218,7 +218,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			since := max(r.FirstStep, c.Steps.LastUpdate(n.ID(), svc.Slot))
 			repaired := func(st model.Step) bool { return st.ID >= since && st.Rule == model.RuleRepair }
 			crashed := health.HasExited(svc) && !successor.IsStoppedForSwitchover(c, n, svc) &&
-				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now) && !c.Steps.StoppedToReplaceData(n.ID(), svc)
+				!c.Steps.ExplainsExit(n.ID(), svc, c.Now)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), upgrade.Detail(health.WhyDown(c, n.ID(), svc)))

@@ -40,7 +40,7 @@ type Budget struct {
 	c *facts.Cluster
 	// going are the services that are going down, whatever they last reported.
 	going  []service
-	starts []model.Step // open or admitted
+	starts []model.Step // open or admitted, with the switches that precede them
 	// Whether an open or admitted step stops a service, or adds a group or redistributes data.
 	stopping, regrouping bool
 }
@@ -97,7 +97,7 @@ func (b *Budget) Count(st model.Step) {
 		b.Take(st.Node, slot)
 		b.stopping = true
 	}
-	if st.Op == model.OpStart {
+	if st.Op == model.OpStart || st.Op == model.OpSwitch {
 		b.starts = append(b.starts, st)
 	}
 	b.regrouping = b.regrouping || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute

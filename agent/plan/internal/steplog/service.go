@@ -139,15 +139,18 @@ func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 	return st != nil && st.Outcome.Done() && replacesData(st)
 }
 
-// StoppedToReplaceData reports whether a step that stops a service in order to replace its data has
-// begun, and no start or follow has finished since. An engine that fences in place also clones into
-// a running server.
-func (l Log) StoppedToReplaceData(node model.NodeID, svc model.ServiceStatus) bool {
+// ExplainsExit reports whether a step has begun that stops a service, for whatever rule or in order
+// to replace its data, and the service has not run since. An engine that fences in place also
+// clones into a running server.
+func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.Time) bool {
+	stops := func(st *model.Step) bool {
+		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpRestoreActivate || replacesData(st) && svc.Traits.FenceStops
+	}
 	last := l.newest(func(st *model.Step) bool {
 		ran := !st.Open() && (st.Op == model.OpStart || st.Op == model.OpFollow)
-		return st.Node == node && st.Service == svc.Slot && (ran || replacesData(st))
+		return st.Node == node && st.Service == svc.Slot && (ran || stops(st))
 	})
-	return last != nil && replacesData(last) && (svc.Traits.FenceStops || last.Op == model.OpRestoreActivate)
+	return last != nil && stops(last) || l.StoppedOnPurpose(node, svc, now)
 }
 
 func replacesData(st *model.Step) bool {
