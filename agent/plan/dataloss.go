@@ -72,7 +72,12 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 				continue
 			}
 			st := c.Steps.PromotionThatDiscarded(held, in.History)
-			if st != nil && !survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
+			// The promoted node may have received more after its step was planned.
+			if st == nil || st.Node == n.ID() && st.Outcome.Done() && held.History == st.Args.History &&
+				held.Position <= st.Outcome.Result.Position {
+				continue
+			}
+			if !survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
 				loss := model.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}
