@@ -83,7 +83,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data, steady)) }()
 	defer e.publishWarnings()
 	loginErr := e.dialer.TendLogin(ctx, st)
-	in, err := e.tendServer(ctx, st, p)
+	in, inService, err := e.tendServer(ctx, st, p)
 	if session.IsNotListening(err) || session.IsStartingOrStopping(err) {
 		return loginErr
 	}
@@ -99,7 +99,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		err = errors.Join(err, e.archive.TendQueue(ctx, in, p))
 	}
 	// A survey is rare, and a good moment to look at everything.
-	steady = err == nil && in.System != "" && (!in.Replica || in.IsStreaming()) && !e.isSurveyDue()
+	steady = err == nil && inService && !e.isSurveyDue()
 	if in.System != "" && e.isSurveyDue() {
 		var failed error
 		e.upkeep.differences, failed = e.survey(ctx, in)
@@ -109,8 +109,11 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	return errors.Join(loginErr, err)
 }
 
-// tendServer does the upkeep that uses the monitoring session.
-func (e *Engine) tendServer(ctx context.Context, st datadir.State, p *postmaster.Process) (session.Info, error) {
+// tendServer does the upkeep that uses the monitoring session. checked is zero unless the slots
+// were due in this round. inService reports that the server is a primary or is streaming.
+func (e *Engine) tendServer(
+	ctx context.Context, st datadir.State, p *postmaster.Process,
+) (checked session.Info, inService bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
 	defer cancel()
 	c, in, err := e.monitor.Watch(ctx, p)
@@ -118,7 +121,7 @@ func (e *Engine) tendServer(ctx context.Context, st datadir.State, p *postmaster
 		if session.HasCode(err, session.NotAuthorized, session.InvalidPassword) {
 			err = errors.Join(err, e.access.Tend(ctx, nil, session.Info{}, p))
 		}
-		return session.Info{}, err
+		return session.Info{}, false, err
 	}
 	defer e.monitor.Release(c)
 	e.tendLockout(ctx, c)
@@ -141,12 +144,12 @@ func (e *Engine) tendServer(ctx context.Context, st datadir.State, p *postmaster
 		}
 		err = errors.Join(err, failed)
 	}
-	in, failed := e.slots.Tend(ctx, st, c, in, p)
+	checked, failed := e.slots.Tend(ctx, st, c, in, p)
 	if e.slots.FeedsReserve() {
 		e.sentinel.Keep(e.dialer)
 	}
 	e.setDiffers(e.slots.Differences(), e.upkeep.differences) // the rest of the round can be slow
-	return in, errors.Join(err, failed)
+	return checked, !in.Replica || in.IsStreaming(), errors.Join(err, failed)
 }
 
 // resetUpkeep forgets what Tend has found in the previous role.

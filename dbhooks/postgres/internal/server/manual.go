@@ -116,7 +116,7 @@ func (c *Controller) ClusterInfoChanged(ctx context.Context) error {
 }
 
 // regenerateEvery is how often the configuration of a steady server is generated although its main
-// inputs are the same. Doing that each second would be a seventh of an idle agent's CPU time.
+// inputs are the same. Doing that in every round would be a tenth of an idle agent's CPU time.
 const regenerateEvery = 10 * time.Second
 
 // configInputs are what the generated configuration mainly depends on, and its text.
