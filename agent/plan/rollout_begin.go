@@ -124,6 +124,9 @@ func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 	if w := cmp.Or(u.blocker(q.budget, u.next()), q.checkVersions(n)); w != nil {
 		return w, w.Code == "budget"
 	}
+	if u.onlyReloadsAccess() {
+		return nil, false
+	}
 	if other, gate := upgrade.Settled(c.Policy, disruption.ExcuseLaterTiers(c, c.Serving, n), n, c.Now); !gate.Open() {
 		return wait(gate.Code, other, "%s", gate.Reason), true
 	}

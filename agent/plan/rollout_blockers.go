@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"maps"
 	"time"
 
@@ -51,7 +52,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		}
 	}
 	// With roles, parameters that need no restart may be what repairs another service.
-	if !leadsToStop(next) && (next.Op != model.OpConfigure || c.HasRoles()) {
+	if !leadsToStop(next) && (next.Op != model.OpConfigure || c.HasRoles() || u.onlyReloadsAccess()) {
 		return nil
 	}
 	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
@@ -71,6 +72,21 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())
 	}
 	return nil
+}
+
+// onlyReloadsAccess reports whether the update changes nothing but database.access. That cannot
+// take a node out of service, so access can be granted or revoked while another node is down.
+func (u nodeUpdate) onlyReloadsAccess() bool {
+	svc := u.c.ServiceOn(u.n)
+	have, want := svc.Launched, u.Goal.Target
+	rules, managed := want.Parameters[model.ParameterAccess]
+	if last := u.c.Steps.LastClosed(u.n.ID(), svc.Slot, model.OpConfigure, u.r.FirstStep); !managed ||
+		last != nil && last.Outcome.Result.RestartNeeded {
+		return false
+	}
+	have.Parameters = maps.Collect(maps.All(have.Parameters))
+	have.Parameters[model.ParameterAccess], want.Version = rules, cmp.Or(want.Version, have.Version)
+	return have.Equal(want)
 }
 
 func leadsToStop(next upgrade.Next) bool {
