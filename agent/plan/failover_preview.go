@@ -36,6 +36,9 @@ func PreviewForcedFailover(r model.Report, named model.NodeID) (string, error) {
 	switch {
 	case e.KeepsAcknowledgedWrites(v.Node) != "":
 		loss = "only writes that no synchronous replica has confirmed"
+	case v.Outcome == election.CatchUp:
+		loss = fmt.Sprintf("every write that neither %s nor %s has received, even if it was acknowledged",
+			to.Name(), c.Name(v.Ahead))
 	case in.History == primary.History:
 		loss = fmt.Sprintf("every write that %s has not received, even if it was acknowledged (now %s)",
 			to.Name(), model.DistanceText(in.History, primary.Position-min(primary.Position, in.Position)))

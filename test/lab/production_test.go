@@ -72,7 +72,8 @@ func TestProductionGuide(t *testing.T) {
 	defer writer.Wait()
 	defer stop()
 	runScenarios(t,
-		scenario{"repeated commands", s.repeatCommands}, scenario{"HAProxy", s.connectThroughHAProxy},
+		scenario{"repeated commands", s.repeatCommands}, scenario{"an aborted change", s.abortChange},
+		scenario{"HAProxy", s.connectThroughHAProxy},
 		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
 		scenario{"other certificates and back", s.changeIssuer}, scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
 }
@@ -174,6 +175,26 @@ func (s *productionTest) repeatCommands(t *testing.T) {
 	s.checkWrites(t, false)
 }
 
+// abortChange checks that no later command repeats an aborted change without saying so.
+func (s *productionTest) abortChange(t *testing.T) {
+	s.mustFail(t, "n1", "ferryman desired set database.parameters.shared_buffers=3GB", "shared memory")
+	s.ferryman(t, "n1", "app create hr --network 10.1.0.0/16")
+	s.ferryman(t, "n1", "desired set database.parameters.lock_timeout=1h rollout.canary=1 rollout.bake=1h")
+	part := func(r model.Report) model.PartProgress { return r.State.Rollout.Part(model.PartDatabase) }
+	s.await(t, "the canary is updated", harness.Holds(func(r model.Report) bool {
+		return part(r).Status == model.PartOpen && len(part(r).Carried) > 0
+	}))
+	s.ferryman(t, "n1", "rollout abort")
+	s.await(t, "it is rolled back", harness.Holds(func(r model.Report) bool { return part(r).Status == model.PartReverted }))
+	s.mustFail(t, "n1", "ferryman app create other", "roll it out again")
+	s.ferryman(t, "n1", "app create hr --new-password") // which adds no rule
+	if out := s.ferryman(t, "n1", "desired set rollout.bake=1s --dry-run 2>&1"); !strings.Contains(out, "lock_timeout was rolled back") {
+		t.Errorf("got no warning of the aborted change:\n%s", out)
+	}
+	s.ferryman(t, "n1", "desired set --unset database.parameters.lock_timeout rollout.bake=1s --wait")
+	s.checkWrites(t, false)
+}
+
 func (s *productionTest) connectThroughHAProxy(t *testing.T) {
 	// The clients' network does not resolve the hosts' names.
 	config := strings.NewReplacer(" n1:5432\n", " 10.77.0.11:5432\n", " n2:5432\n", " 10.77.0.12:5432\n", " n3:5432\n", " 10.77.0.13:5432\n").
@@ -256,11 +277,16 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 	s.lab(t, "kill", old)
 	labHosts = without(labHosts, old)
 	s.checkWrites(t, true)
+	url := strings.Replace(s.ferryman(t, labHosts[0], "app create late 2>/dev/null"), "orders-ca.pem", s.caFile, 1)
+	harness.Slow.Until(t, "a new application is admitted while a host is down", func() error {
+		return s.exec(t.Context(), url, "select")
+	})
 	steps := strings.Replace(productionPage(t, "Replacing a host")[0], "n3", old, 1)
 	s.runBlock(t, labHosts[0], "exec >/root/token\n"+steps)
 	join := strings.NewReplacer("--join n1", "--join "+labHosts[0]+" --address "+spareHost+" --name "+old, "--zone b", "--zone new").
 		Replace(productionPage(t, "On each host")[2])
 	s.runBlock(t, spareHost, "echo "+s.run(t, labHosts[0], "tail -n 1 /root/token")+" | "+join)
+	s.ferryman(t, spareHost, "switchover --dry-run "+old)
 	s.awaitCleanReview(t)
 	s.await(t, "all servers pass verification", harness.Holds(func(r model.Report) bool {
 		return strings.Contains(fmt.Sprint(r.State.DatabaseCA.Verifiable()), spareHost)

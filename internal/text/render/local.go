@@ -97,7 +97,8 @@ func (v LocalView) Missing() string {
 	switch {
 	case v.awaitsState():
 		return "no Raft leader: this node is already a member, and is waiting for a majority of the " +
-			"voters to start; start the other agents, and do not run `init` or `join`"
+			"voters to start; start the other agents, and do not run `init` or `join`; if they are running, " +
+			"see whether the agent's log says that this node was revoked"
 	case len(v.State.Members) == 0:
 		return "this node has not joined a cluster yet; it is contacting the hosts in `join` " +
 			"and those known to the api-server (see the agent's log)"

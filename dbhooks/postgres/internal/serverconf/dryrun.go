@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/internal/host/child"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -132,7 +133,11 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 	if syscall.Sysinfo(&host) != nil {
 		return ""
 	}
-	if has := model.Bytes(host.Totalram) * model.Bytes(host.Unit) >> 20; model.Bytes(megabytes) > has {
+	has := model.Bytes(host.Totalram) * model.Bytes(host.Unit) >> 20
+	if limit := proc.MemoryLimit(); limit > 0 && lacksHugePages(hugePagePools) { // a container's limit excludes those
+		has = min(has, model.Bytes(limit>>20))
+	}
+	if model.Bytes(megabytes) > has {
 		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host "+
 			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}

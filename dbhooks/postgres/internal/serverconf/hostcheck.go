@@ -36,7 +36,7 @@ func (t *Trial) DescribeHostProblem(ctx context.Context, parameters map[string]s
 			return "log_directory: " + why
 		}
 	}
-	if value("huge_pages") == "on" && lacksHugePages("/sys/kernel/mm/hugepages") {
+	if value("huge_pages") == "on" && lacksHugePages(hugePagePools) {
 		return "huge_pages is on, but this host has no huge pages; set vm.nr_hugepages, or use huge_pages = try"
 	}
 	return ""
@@ -69,6 +69,8 @@ func describeAccess(dir string, created bool) string {
 	}
 	return ""
 }
+
+const hugePagePools = "/sys/kernel/mm/hugepages"
 
 // lacksHugePages reports whether no pool in dir has or may get a page.
 func lacksHugePages(dir string) bool {

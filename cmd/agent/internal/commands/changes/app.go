@@ -15,6 +15,7 @@ import (
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/clients"
 	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/cmd/agent/internal/support/preview"
 	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
@@ -63,7 +64,7 @@ It is safe to repeat, for example with another --network, but prints the passwor
 		}}
 	a.addFlags(c)
 	c.Flags().StringSliceVar(&a.networks, "network", []string{"samenet"}, "`subnets` from which the application connects")
-	c.Flags().BoolVar(&a.reset, "new-password", false, "replace the password of an existing role")
+	c.Flags().BoolVar(&a.reset, "new-password", false, "replace the password of an existing role, and give it LOGIN")
 	return c
 }
 
@@ -106,6 +107,10 @@ func (a *appCreator) create() error {
 	if _, err = fmt.Fprintln(a.cmd.OutOrStdout(), clients.ConnectionString(r, a.name, password)); err != nil || a.out != "" {
 		return err
 	}
+	if preview.HasFailedChange(r.State) { // nothing was published, so the result of that rollout is not ours
+		cli.Say(a.cmd, "warning: the last rollout failed, so its access rules may not be in effect; see `ferryman rollout status`")
+		return nil
+	}
 	for id, m := range r.State.Members {
 		if !m.Witness && !r.View.Nodes[id].Reachable {
 			cli.Say(a.cmd, "not waiting for the access rule, because %s is unreachable; `ferryman rollout status` shows "+
@@ -141,14 +146,9 @@ func (a *appCreator) admit(exists bool) (admitted bool, err error) {
 	if clients.OffersTLS(a.before) {
 		kind = "hostssl"
 	}
-	var added []string
-	for _, network := range a.networks {
-		rule := fmt.Sprintf(" %s %[1]s %s scram-sha-256", a.name, network)
-		if !slices.Contains(rules, "host"+rule) && !slices.Contains(rules, "hostssl"+rule) {
-			added = append(added, kind+rule)
-		}
-	}
-	if len(added) == 0 && a.out != "" {
+	added := a.missingRules(rules, kind, exists && !a.cmd.Flags().Changed("network"))
+	if len(added) == 0 {
+		a.published = a.before.State.Accepted.Document.Generation
 		return true, nil
 	}
 	if len(rules) == 0 {
@@ -164,6 +164,26 @@ func (a *appCreator) admit(exists bool) (admitted bool, err error) {
 		cli.Say(a.cmd, "then repeat this command to create the role and the database")
 	}
 	return a.out == "", err
+}
+
+// missingRules returns the rules to add. keepsAccess is set for an existing role if the operator
+// has named no network: the default must not widen the access that the role has.
+func (a *appCreator) missingRules(rules []string, kind string, keepsAccess bool) (added []string) {
+	has := func(rest string) bool {
+		return slices.ContainsFunc(rules, func(rule string) bool {
+			return strings.HasPrefix(rule, "host"+rest) || strings.HasPrefix(rule, "hostssl"+rest)
+		})
+	}
+	own := fmt.Sprintf(" %s %[1]s ", a.name)
+	if keepsAccess && (a.reset || has(own)) {
+		return nil
+	}
+	for _, network := range a.networks {
+		if rule := own + network + " scram-sha-256"; !has(rule) {
+			added = append(added, kind+rule)
+		}
+	}
+	return added
 }
 
 // rejectsEveryone matches a rule that rejects all roles from anywhere.

@@ -32,3 +32,20 @@ func TestRulesThatTheAgentsWouldHide(t *testing.T) {
 		}
 	}
 }
+
+func TestDefaultNetworkDoesNotWidenAccess(t *testing.T) {
+	narrow := []string{"hostssl hr hr 10.1.0.0/16 scram-sha-256"}
+	for _, tt := range []struct {
+		rules              []string
+		keepsAccess, reset bool
+		added              int
+	}{
+		{narrow, true, false, 0}, {nil, true, true, 0}, {nil, true, false, 1}, {narrow, false, true, 1},
+		{[]string{"host hr hr samenet scram-sha-256"}, false, false, 0},
+	} {
+		a := appCreator{name: "hr", networks: []string{"samenet"}, reset: tt.reset}
+		if got := a.missingRules(tt.rules, "hostssl", tt.keepsAccess); len(got) != tt.added {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}

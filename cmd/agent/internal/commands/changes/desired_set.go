@@ -2,12 +2,12 @@ package changes
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/edit"
+	"ferryman/cmd/agent/internal/support/preview"
 	"ferryman/model"
 
 	"github.com/spf13/cobra"
@@ -97,17 +97,11 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 		cli.Say(e.cmd, "nothing was changed")
 		e.published = active.Document.Generation
 		return nil
-	case e.incidental && hasFailedChange(e.before.State):
+	case e.incidental && preview.HasFailedChange(e.before.State):
 		return fmt.Errorf("%w: the desired state has a change that failed, and a new generation would roll it out again; "+
 			"see `ferryman rollout status`, and correct or remove it with `ferryman desired edit`", model.ErrRefused)
 	}
 	return e.publish(edited, doc)
-}
-
-// hasFailedChange reports whether the last rollout of the databases was rolled back or halted.
-func hasFailedChange(s model.State) bool {
-	failed := []model.PartStatus{model.PartReverting, model.PartReverted, model.PartHalted}
-	return !s.Stale() && slices.Contains(failed, s.Rollout.Part(model.PartDatabase).Status)
 }
 
 // assignAndFollow publishes the changes and follows their rollout. It prints only messages, because

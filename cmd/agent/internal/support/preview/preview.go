@@ -68,6 +68,7 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	}
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
+	p.Warnings = append(p.Warnings, repetitionWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
 	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)

@@ -34,6 +34,8 @@ func Progress(r model.Report, name string) (text string, done bool) {
 		case in.Work != nil:
 			return name + " " + in.Work.String(), false
 		case svc.Traits.Primaries != 1:
+		case in.Streaming && awaitsCertification(s, svc):
+			return name + " is reporting its certificate to the cluster", false
 		case in.Initialised && in.Writable && s.Primary.Node == m.ID:
 			role = "the primary"
 		case in.Initialised && (in.Streaming && s.Primary.Epoch > 0 || s.Standby != nil && s.Initialised):
@@ -51,6 +53,14 @@ func Progress(r model.Report, name string) (text string, done bool) {
 		return name + " is not healthy yet" + withCause(firstWait(r.Decision.Waits, m.ID)), false
 	}
 	return name + " is " + role, true
+}
+
+// awaitsCertification reports whether the cluster is about to learn that svc passes verification.
+// Until then, it refuses a switchover to that server.
+func awaitsCertification(s model.State, svc model.ServiceStatus) bool {
+	tls, verifiable := svc.Instance.TLS, s.DatabaseCA.Verifiable()
+	return s.TLSPolicy().Managed && len(verifiable) > 0 && !slices.Contains(verifiable, svc.Address) &&
+		(tls == nil || tls.Issuer != "")
 }
 
 // firstWait returns the planner's reason about a node, or else its first one.

@@ -100,6 +100,9 @@ func Differences(r model.Report, to string) (all []string) {
 			all = append(all, r.State.Members[id].Name+": "+what)
 		}
 	}
+	for _, problem := range r.View.Nodes[m.ID].Status.Problems { // such as a repository that is not mounted
+		all = append(all, m.Name+": "+render.PrintableLine(problem))
+	}
 	return all
 }
 
