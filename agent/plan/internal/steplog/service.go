@@ -141,10 +141,12 @@ func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 
 // ExplainsExit reports whether a step has begun that stops a service, for whatever rule or in order
 // to replace its data, and the service has not run since. An engine that fences in place also
-// clones into a running server.
+// clones into a running server. A cancelled start explains it too.
 func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.Time) bool {
 	stops := func(st *model.Step) bool {
-		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpRestoreActivate || replacesData(st) && svc.Traits.FenceStops
+		cancelled := !st.Open() && st.Outcome.Status == model.StatusCancelled
+		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpStart && cancelled ||
+			st.Op == model.OpRestoreActivate || replacesData(st) && svc.Traits.FenceStops
 	}
 	last := l.newest(func(st *model.Step) bool {
 		ran := !st.Open() && (st.Op == model.OpStart || st.Op == model.OpFollow)
