@@ -96,8 +96,9 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 		p.wait("major-upgrade", m.Reserve, "the major upgrade to %s cannot begin while %s is the reserve of the "+
 			"previous one; run `ferryman rollout release-reserve`", r.To.Target.Version, c.Name(m.Reserve))
 	case m.Open() || m != nil && len(m.Nodes) > 0:
-		p.wait("major-upgrade", "", "the major upgrade to %s will begin once the previous one has ended on all nodes",
-			r.To.Target.Version)
+		p.wait("major-upgrade", "", "the major upgrade to %s will begin once the previous one has ended on all nodes; "+
+			"if version %s does not work, first publish another release of its major version",
+			r.To.Target.Version, r.From.Target.Version)
 	case !gate.Open():
 		p.wait(gate.Code, "", "%s", gate.Reason)
 	case m != nil && !m.Fenced.IsZero() && !health.PrimaryHealthy(c): // hooks need m to see the downtime end

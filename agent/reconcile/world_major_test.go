@@ -436,7 +436,7 @@ func (w *world) answerMajorWait(x model.Wait) bool {
 	case x.Code == "major-approval":
 		return w.request(model.Request{Kind: model.RequestContinue})
 	case (x.Code == "major-undo" || x.Code == "preflight") && w.line < w.clusterMajor(),
-		x.Code == "major-upgrade" && !m.BlocksWrites() && w.runsBadVersion() && w.line > w.clusterMajor():
+		x.Code == "major-upgrade" && !m.BlocksWrites() && w.runsBadVersion() && w.line != w.clusterMajor():
 		w.publishMajor(w.clusterMajor(), "2")
 		return true
 	case x.Code == "reserve" && w.undoesOnce:
