@@ -96,13 +96,25 @@ func (r Root) startTime(pid int) (time.Time, error) {
 func (r Root) installedAfter(t time.Time, pattern string) (names []string) {
 	paths, _ := filepath.Glob(r.path(pattern))
 	for _, path := range paths {
-		var file unix.Stat_t // a package keeps the modification time of its build
+		var file unix.Statx_t
+		err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &file)
 		// The kernel's start is known only to the second.
-		if unix.Stat(path, &file) == nil && time.Unix(file.Ctim.Unix()).After(t.Add(time.Second)) {
+		if err == nil && installedAt(file).After(t.Add(time.Second)) {
 			names = append(names, filepath.Base(path))
 		}
 	}
 	return names
+}
+
+// installedAt returns when a file got its content. Package managers backdate the modification time,
+// and a new hard link or security label advances the change time, so neither will do alone.
+func installedAt(file unix.Statx_t) time.Time {
+	nanos := func(t unix.StatxTimestamp) int64 { return t.Sec*int64(time.Second) + int64(t.Nsec) }
+	at := nanos(file.Ctime)
+	if file.Mask&unix.STATX_BTIME != 0 {
+		at = min(at, max(nanos(file.Btime), nanos(file.Mtime)))
+	}
+	return time.Unix(0, at)
 }
 
 // commonLibraries are loaded by every database server.
