@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -41,7 +42,27 @@ func (e *Engine) AccessRules(ctx context.Context, address string) ([]string, err
 	err := e.withMember(ctx, address, func(c *session.Client) error {
 		return c.Query(ctx, "select to_json(pg_read_file(current_setting('hba_file')))", &text)
 	})
-	return accessRules(text), err
+	if err != nil {
+		return nil, err
+	}
+	rules := accessRules(text)
+	return rules, checkNotHidden(rules, e.dialer.User())
+}
+
+// withoutPassword matches a rule that admits role postgres over TCP without its stored password.
+var withoutPassword = regexp.MustCompile(`^host\w*\s+\S+\s+(\S+,)?(all|"?postgres"?)(,\S+)?\s+[^#]*` +
+	`\s(trust|ident|cert|gss|ldap|radius|pam)(\s|$)`)
+
+// checkNotHidden refuses rules that would be hidden by those for the agents, which precede
+// database.access. That matters only if the agents share the role postgres with other clients.
+func checkNotHidden(rules []string, agentRole string) error {
+	i := slices.IndexFunc(rules, withoutPassword.MatchString)
+	if i < 0 || agentRole != session.BootstrapRole {
+		return nil
+	}
+	return fmt.Errorf("%w: the agents' rules would precede %q, so role postgres would have to log in as they do from the "+
+		"cluster's hosts; give the agents their own role in database.username, or set database.access first",
+		model.ErrRefused, rules[i])
 }
 
 // accessRules returns the rules of a pg_hba.conf, each on one line.

@@ -35,8 +35,6 @@ type appCreator struct {
 	networks []string
 	reset    bool
 	db       engine.Applications
-	// agentRole is database.username.
-	agentRole string
 }
 
 func appCreateCommand() *cobra.Command {
@@ -130,7 +128,6 @@ func (a *appCreator) openEngine() error {
 	for _, db := range cfg.All() {
 		e, err := database.OpenEngine(a.cmd.Context(), db)
 		if a.db, _ = e.(engine.Applications); a.db != nil || err != nil {
-			a.agentRole = db.Username
 			return err
 		}
 	}
@@ -208,7 +205,7 @@ func (a *appCreator) rulesOfHosts() (common []string, err error) {
 			rules, err = a.db.AccessRules(ctx, address)
 			return err
 		}); err != nil {
-			return nil, fmt.Errorf("the hosts' own access rules must be kept, but cannot be read: %w", err)
+			return nil, fmt.Errorf("cannot keep the hosts' own access rules: %w", err)
 		}
 		if i > 0 && !slices.Equal(rules, common) {
 			return nil, fmt.Errorf("%w: pg_hba.conf differs between %s and %s, and one list would replace both; make them "+
@@ -217,21 +214,5 @@ func (a *appCreator) rulesOfHosts() (common []string, err error) {
 		}
 		common = rules
 	}
-	return common, checkNotHidden(common, a.agentRole)
-}
-
-// withoutPassword matches a rule that admits role postgres over TCP without its stored password.
-var withoutPassword = regexp.MustCompile(`^host\w*\s+\S+\s+(\S+,)?(all|"?postgres"?)(,\S+)?\s+[^#]*` +
-	`\s(trust|ident|cert|gss|ldap|radius|pam)(\s|$)`)
-
-// checkNotHidden refuses rules that would be hidden by those for the agents, which precede
-// database.access. That matters only if the agents share the role postgres with other clients.
-func checkNotHidden(rules []string, agentRole string) error {
-	i := slices.IndexFunc(rules, withoutPassword.MatchString)
-	if i < 0 || agentRole != "" && agentRole != "postgres" {
-		return nil
-	}
-	return fmt.Errorf("%w: the agents' rules would precede %q, so role postgres would have to log in as they do from the "+
-		"cluster's hosts; give the agents their own role in database.username, or set database.access first",
-		model.ErrRefused, rules[i])
+	return common, nil
 }

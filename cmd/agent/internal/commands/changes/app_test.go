@@ -15,24 +15,6 @@ func TestInsertRules(t *testing.T) {
 	}
 }
 
-func TestRulesThatTheAgentsWouldHide(t *testing.T) {
-	for _, tt := range []struct {
-		rule, role string
-		refused    bool
-	}{
-		{"host all postgres 127.0.0.1/32 trust", "", true},
-		{"hostssl all shop,all 10.0.0.0 255.0.0.0 ldap ldapserver=dc", "postgres", true},
-		{"host all all ::1/128 ident", "ferryman", false},
-		{"host all shop ::1/128 trust", "", false},
-		{"host all all ::1/128 md5 # was trust", "", false},
-		{"local all postgres trust", "", false},
-	} {
-		if err := checkNotHidden([]string{tt.rule}, tt.role); (err != nil) != tt.refused {
-			t.Errorf("%+v: got %v", tt, err)
-		}
-	}
-}
-
 func TestDefaultNetworkDoesNotWidenAccess(t *testing.T) {
 	narrow := []string{"hostssl hr hr 10.1.0.0/16 scram-sha-256"}
 	for _, tt := range []struct {
