@@ -149,6 +149,11 @@ func (a Attempts) FirstDone() *model.Step {
 	return nil
 }
 
+// LastDone returns the newest successful attempt, or nil.
+func (a Attempts) LastDone() *model.Step {
+	return a.newest(func(st *model.Step) bool { return st.Outcome.Done() })
+}
+
 // AnyDone reports whether an attempt has succeeded.
 func (a Attempts) AnyDone() bool { return a.FirstDone() != nil }
 
