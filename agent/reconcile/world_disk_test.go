@@ -33,6 +33,7 @@ type storage struct {
 	before       *model.Place // the last position that it saw in the previous history
 	earlier      []model.Place
 	visibleSince time.Time // since when the leader can read its position, or zero
+	atDecision   int       // the length of its log at the leader's last decision
 }
 
 type savedData struct {

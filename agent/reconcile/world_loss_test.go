@@ -73,7 +73,11 @@ func (w *world) checkBestCopy(to, failed *simNode, decided time.Time, ruledOut [
 			continue
 		}
 		available := !o.db.visibleSince.IsZero() && decided.Sub(o.db.visibleSince) >= 4*time.Second && w.reportsPosition(o)
-		if kept := countHeld(lost, o.db.log); kept > 0 && available {
+		held := o.db.log
+		if decided.Equal(w.decided) { // it may have received more while the decision was being committed
+			held = held[:min(len(held), o.db.atDecision)]
+		}
+		if kept := countHeld(lost, held); kept > 0 && available {
 			w.violated("I2", "%s %s without %d acknowledged writes that the reachable node %s has",
 				to.name, what, kept, o.name)
 		}

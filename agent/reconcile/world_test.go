@@ -359,6 +359,9 @@ func (w *world) decide() {
 	}
 	cmd, d := w.batch(outcomes)
 	w.decision, w.decided = d, w.now
+	for _, n := range w.nodes {
+		n.db.atDecision = len(n.db.log)
+	}
 	w.trace()
 	w.checkFailoverStart(d, outcomes)
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
