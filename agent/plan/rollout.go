@@ -55,14 +55,17 @@ func runRollout(c *facts.Cluster, p *proposal) {
 }
 
 // yieldsToDatabase reports whether the databases are updated before all agents have been. Agent
-// updates wait for the removal of a dead node or a leaving voter. For an engine with roles that
-// needs a working database, and the databases' part may be what repairs it.
+// updates wait for the removal of a dead node or a leaving voter. That needs a working database,
+// and the databases' part may be what repairs it.
 func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
-	if t := c.State.Topology; r.Part != model.PartAgents || t == nil || c.AnyUpdating(r.Part) {
+	if r.Part != model.PartAgents || c.AnyUpdating(r.Part) {
 		return false
 	}
 	if leavingVoter(c) == nil && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
 		return false
+	}
+	if c.State.Topology == nil {
+		return c.PrimaryReachable() && c.IsFailing(c.State.Primary.Node)
 	}
 	return c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
 		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil && c.IsFailing(s.Node)
