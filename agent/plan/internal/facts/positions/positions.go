@@ -34,6 +34,9 @@ func Of(c *facts.Cluster, in model.Instance) election.Position {
 // has lost it in a crash. A history on which a replica was fenced was begun by hand instead.
 func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	own := c.PrimaryService().Instance
+	if c.State.Order(own.History) > 0 && in.Position < own.Position {
+		return false // a failover ranks it lower too, and no switchover to it could succeed
+	}
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
 	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position > last.Args.Position {
 		promoted, _ := c.Node(last.Node)
