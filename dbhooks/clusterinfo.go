@@ -41,6 +41,9 @@ type ClusterInfo struct {
 	// SecondBackups is the second repository to which the cluster writes, or nil. A standby cluster
 	// can have one without Backups.
 	SecondBackups *Repository `json:"secondBackups,omitempty"`
+	// UsedDirectories are the paths of those repositories that the cluster has written to. If one
+	// is empty on this host, it is not mounted.
+	UsedDirectories []string `json:"usedDirectories,omitempty"`
 	// Standby is set while the cluster is a standby of another one.
 	Standby *StandbySource `json:"standby,omitempty"`
 	// Incomplete reports that a restore is loading data into the running servers, or has failed in

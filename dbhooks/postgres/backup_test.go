@@ -684,3 +684,33 @@ func TestManagedBackupAfterRestoreToBeforeAFailover(t *testing.T) {
 		t.Errorf("got the gap %q after a new backup", gap)
 	}
 }
+
+func TestReplicaReportsADirectoryThatIsNotMounted(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	for _, tt := range []struct {
+		path string
+		used bool
+		want string
+	}{
+		{t.TempDir(), false, ""},
+		{t.TempDir(), true, "mount"},
+		{t.TempDir() + "/missing", true, "mount"},
+		{c.repository.Path, true, ""},
+	} {
+		cluster := dbhooks.ClusterInfo{Backups: new(c.repository)}
+		if cluster.Backups.Path = tt.path; tt.used {
+			cluster.UsedDirectories = []string{tt.path}
+		}
+		replica.setCluster(cluster)
+		replica.MakeRepositoriesDue()
+		replica.tendTwice()
+		in, err := replica.Status(t.Context())
+		succeed(t, err)
+		_, cause, warned := strings.Cut(strings.Join(in.Warnings, "\n"), "could not archive WAL")
+		if warned != (tt.want != "") || !strings.Contains(cause, tt.want) {
+			t.Errorf("%+v: got the warnings %q", tt, in.Warnings)
+		}
+	}
+}

@@ -20,6 +20,9 @@ func (e *Engine) Due() {
 	e.dialer.ResetUpkeep()
 }
 
+// MakeRepositoriesDue makes the next round of Tend test a replica's repositories.
+func (e *Engine) MakeRepositoriesDue() { e.backups.ResetUpkeep() }
+
 // SetReserve sets the space that a restore must leave free.
 func (e *Engine) SetReserve(reserve model.Bytes) {
 	e.data.Reserve = func(model.Bytes) model.Bytes { return reserve }

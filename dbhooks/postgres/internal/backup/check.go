@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -77,13 +79,21 @@ func (m *Manager) checkRepository(ctx context.Context, r dbhooks.Repository) err
 			return err
 		}
 	}
-	return m.checkKey(ctx, r)
+	return m.checkKey(ctx, r, false)
 }
 
-// checkKey reads the repository. The error wraps model.ErrInvalid if the key is wrong.
-func (m *Manager) checkKey(ctx context.Context, r dbhooks.Repository) error {
+// errNotMounted is a problem of this host alone, which the primary therefore cannot report.
+var errNotMounted = errors.New("has none of the cluster's backups on this host; mount the shared " +
+	"file system there, and restart the agent")
+
+// checkKey reads the repository. The error wraps model.ErrInvalid if the key is wrong. used means
+// that the repository is a directory to which the cluster has written.
+func (m *Manager) checkKey(ctx context.Context, r dbhooks.Repository, used bool) error {
 	return m.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *Job) error {
-		_, err := j.Tool.Info(ctx)
+		stanza, err := j.Tool.Info(ctx)
+		if err == nil && used && len(stanza.Databases) == 0 {
+			return fmt.Errorf("directory %s %w", r.Path, errNotMounted)
+		}
 		return err
 	})
 }
@@ -95,30 +105,30 @@ type keyCheck struct {
 	wrong    error
 }
 
-// TendKey tests a replica's encryption keys whenever they have changed. A wrong one would
-// otherwise show only when the node is promoted and cannot archive.
+// TendKey tests a replica's encryption keys whenever they have changed, and that a directory is
+// mounted. A mistake would otherwise show only when the node is promoted and cannot archive.
 func (m *Manager) TendKey(ctx context.Context) {
 	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir) // Status reports an error
 	for i, r := range []*dbhooks.Repository{cluster.Backups, cluster.SecondBackups} {
 		if last := &m.keyChecks[i]; r == nil {
 			*last = keyCheck{}
 		} else if time.Since(last.at) >= 30*time.Second {
-			m.recheckKey(ctx, *r, last)
+			m.recheckKey(ctx, *r, slices.Contains(cluster.UsedDirectories, r.Path), last)
 		}
 	}
 	m.setBackupKeyError(errors.Join(m.keyChecks[0].wrong, m.keyChecks[1].wrong))
 }
 
-func (m *Manager) recheckKey(ctx context.Context, r dbhooks.Repository, last *keyCheck) {
+func (m *Manager) recheckKey(ctx context.Context, r dbhooks.Repository, used bool, last *keyCheck) {
 	last.at = time.Now()
 	secrets, wrong := r.ReadSecrets()
-	digest := sha256.Sum256([]byte(r.Repository.String() + secrets.EncryptionKey))
+	digest := sha256.Sum256(fmt.Append(nil, r.Repository, used, secrets.EncryptionKey))
 	if wrong == nil && digest != last.accepted {
 		ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
 		defer cancel()
-		if wrong = m.checkKey(ctx, r); wrong == nil {
+		if wrong = m.checkKey(ctx, r, used); wrong == nil {
 			last.accepted = digest
-		} else if !errors.Is(wrong, model.ErrInvalid) {
+		} else if !errors.Is(wrong, model.ErrInvalid) && !errors.Is(wrong, errNotMounted) {
 			last.at = last.at.Add(5 * time.Minute) // the primary reports an unreachable repository
 			return
 		}
