@@ -79,10 +79,18 @@ func postgresFacts() telemetry.Facts {
 	return f
 }
 
-func TestWarningsIncludeDifferences(t *testing.T) {
+func TestDatabaseMetrics(t *testing.T) {
 	t.Parallel()
-	if got := scrape(t, postgresFacts()); !regexp.MustCompile(`(?m)^ferryman_database_warnings\{.*\} 1$`).MatchString(got) {
-		t.Error(got)
+	f := postgresFacts()
+	f.Status.Services[0].Instance.TLS = &model.TLSStatus{Ends: time.Unix(86400, 0), Unverified: true}
+	got := scrape(t, f)
+	for name, value := range map[string]string{
+		"warnings": "1", "disk_free_bytes": "5", "disk_size_bytes": "100",
+		"certificate_expiry_timestamp_seconds": "86400", "replication_unverified": "1",
+	} {
+		if !regexp.MustCompile(`(?m)^ferryman_database_` + name + `\{.*\} ` + value + `$`).MatchString(got) {
+			t.Errorf("%s is not %s:\n%s", name, value, got)
+		}
 	}
 }
 

@@ -131,6 +131,22 @@ func TestExpiredCertificateIsRenewedBeforeAStart(t *testing.T) {
 	}
 }
 
+// The engine has no agent here, so this also shows that a renewal needs no quorum.
+func TestRunningServerRenewsAnOldCertificate(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	ca := n.certify().TLS.Signer
+	isOld := func() bool { return time.Until(n.presentedUntil(ca)) < dbca.ServerLife/2 }
+	order := dbca.NewOrder(ca, n.cfg.Address, nil, dbca.ServerLife)
+	succeed(t, order.Issue(n.cfg.Dir, time.Now().Add(-dbca.ServerLife/3*2)))
+	n.ask("select pg_reload_conf()")
+	before := n.until("it presents the old certificate", func(model.Instance) bool { return isOld() })
+	after := n.untilWithUpkeep("it presents a new one", func(model.Instance) bool { return !isOld() })
+	if before.PID != after.PID {
+		t.Error("the server was restarted")
+	}
+}
+
 func TestHandBackThatMovesTheDataKeepsTheCertificate(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil).bootstrap()
