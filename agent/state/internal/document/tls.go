@@ -49,8 +49,8 @@ func checkCAKeys(s model.State) error {
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		if m := s.Members[id]; len(m.Services) > 0 && !m.Lost && (s.DatabaseCA == nil || s.DatabaseCA.Nodes[id].Holds == "") {
 			return txn.Refuse("the database on %s would be left without a certificate, because its host lacks the "+
-				"database CA's key; run `ferryman certs database-ca --create` and wait a few seconds, or see "+
-				"`ferryman status`", m.Name)
+				"database CA's key; run `ferryman certs database-ca --create` and wait a few seconds, or check "+
+				"that all hosts have the same database password", m.Name)
 		}
 	}
 	return nil

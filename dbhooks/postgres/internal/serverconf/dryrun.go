@@ -138,7 +138,7 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 		has = min(has, model.Bytes(limit>>20))
 	}
 	if model.Bytes(megabytes) > has {
-		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host "+
+		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host or container "+
 			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}
 	return ""
