@@ -244,6 +244,9 @@ type Invitation struct {
 	// Each is zero if it is unknown.
 	Memory      model.Bytes `json:"memory,omitempty"`
 	FixedMemory model.Bytes `json:"fixedMemory,omitempty"`
+	// Disk and FixedDisk are the same for the file system of the data. FixedDisk excludes the data.
+	Disk      model.Bytes `json:"disk,omitempty"`
+	FixedDisk model.Bytes `json:"fixedDisk,omitempty"`
 	// HealthListen, TelemetryListen and BackupDirectories are the member's own settings.
 	HealthListen      string   `json:"healthListen,omitempty"`
 	TelemetryListen   string   `json:"telemetryListen,omitempty"`

@@ -44,6 +44,7 @@ func Descriptor() engine.Descriptor {
 		Installed:         findInstalled,
 		SizeFor:           sizeFor,
 		FixedMemory:       fixedMemory,
+		FixedDisk:         fixedDisk,
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
 		Layout:            unitLayout,

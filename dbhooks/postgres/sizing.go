@@ -1,14 +1,11 @@
 package postgres
 
 import (
-	"context"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
 
-	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -38,13 +35,23 @@ func sizeFor(memory, disk model.Bytes, nodes int) map[string]string {
 	}
 }
 
-var memorySetting = regexp.MustCompile(`^\s*(\d{1,9})\s*(|kB|MB|GB)\s*$`)
-
-// fixedMemory returns shared_buffers, or 0 if the parameters have none in a usual form.
+// fixedMemory returns shared_buffers, or 0 if that is unknown.
 func fixedMemory(parameters map[string]string) model.Bytes {
-	units := map[string]model.Bytes{"": 8 << 10, "kB": 1 << 10, "MB": mebibyte, "GB": gibibyte}
+	return sizeParameter(parameters, "shared_buffers", 8<<10)
+}
+
+// fixedDisk returns max_wal_size, or 0 if that is unknown.
+func fixedDisk(parameters map[string]string) model.Bytes {
+	return sizeParameter(parameters, "max_wal_size", mebibyte)
+}
+
+var sizeSetting = regexp.MustCompile(`^\s*(\d{1,9})\s*(|kB|MB|GB)\s*$`)
+
+// sizeParameter returns the value of a parameter, or 0 if it is not set in a usual form.
+func sizeParameter(parameters map[string]string, wanted string, defaultUnit model.Bytes) model.Bytes {
+	units := map[string]model.Bytes{"": defaultUnit, "kB": 1 << 10, "MB": mebibyte, "GB": gibibyte}
 	for name, value := range parameters {
-		if m := memorySetting.FindStringSubmatch(value); m != nil && strings.EqualFold(name, "shared_buffers") {
+		if m := sizeSetting.FindStringSubmatch(value); m != nil && strings.EqualFold(name, wanted) {
 			n, _ := strconv.Atoi(m[1]) // the pattern allows only a number
 			return model.Bytes(n) * units[m[2]]
 		}
@@ -53,14 +60,12 @@ func fixedMemory(parameters map[string]string) model.Bytes {
 }
 
 // adviseOnSize reports stock settings on a large host.
-func adviseOnSize(ctx context.Context, c *session.Client) ([]string, error) {
-	now, err := c.Settings(ctx, []string{"shared_buffers"})
-	memory := model.Bytes(proc.MemoryLimit())
-	if err != nil || now["shared_buffers"] != "128MB" || memory < largeHost {
-		return nil, err
+func adviseOnSize(sharedBuffers string, memory model.Bytes) []string {
+	if sharedBuffers != "128MB" || memory < largeHost {
+		return nil
 	}
 	sized := sizeFor(memory, 0, 0)
 	return []string{fmt.Sprintf("shared_buffers has its default of 128MB on a host with %s; ferryman desired set "+
 		"database.parameters.shared_buffers=%s database.parameters.effective_cache_size=%s",
-		memory.Human(), sized["shared_buffers"], sized["effective_cache_size"])}, nil
+		memory.Human(), sized["shared_buffers"], sized["effective_cache_size"])}
 }

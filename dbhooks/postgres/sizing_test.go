@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"strings"
 	"testing"
 
 	"ferryman/dbhooks/postgres/internal/preflight"
@@ -25,5 +26,22 @@ func TestSizeFor(t *testing.T) {
 				t.Error(err)
 			}
 		}
+	}
+}
+
+func TestFixedDisk(t *testing.T) {
+	for value, want := range map[string]model.Bytes{"16GB": 16 * gibibyte, "2048": 2 * gibibyte, "": 0} {
+		if got := fixedDisk(map[string]string{"MAX_WAL_SIZE": value}); got != want {
+			t.Errorf("%q: got %d, want %d", value, got, want)
+		}
+	}
+}
+
+func TestOnlyStockSettingsOnALargeHostGetAdvice(t *testing.T) {
+	if got := adviseOnSize("128MB", 16*gibibyte); len(got) != 1 || !strings.Contains(got[0], "shared_buffers=4096MB") {
+		t.Errorf("got %q, want a quarter of the memory", got)
+	}
+	if got := append(adviseOnSize("128MB", gibibyte), adviseOnSize("1GB", 16*gibibyte)...); got != nil {
+		t.Errorf("got %q, want no advice", got)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/host/proc"
+	"ferryman/model"
 )
 
 // upkeep is the state that one round of Tend passes to the next. Only Tend uses it.
@@ -129,9 +131,9 @@ func (e *Engine) tendServer(
 		e.archive.TendStatus(ctx, c, in, p.Data))
 	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in), e.tendTLS(ctx, c, in))
 	if in.Started != e.upkeep.advisedAt {
-		if advice, failed := adviseOnSize(ctx, c); failed == nil {
+		if now, failed := c.Settings(ctx, []string{"shared_buffers"}); failed == nil {
 			e.upkeep.advisedAt = in.Started
-			e.advice.Store(advice)
+			e.advice.Store(adviseOnSize(now["shared_buffers"], model.Bytes(proc.MemoryLimit())))
 		}
 	}
 	if time.Since(e.upkeep.audited) >= serverconf.RecheckInterval {

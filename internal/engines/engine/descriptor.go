@@ -87,6 +87,8 @@ type Descriptor struct {
 	SizeFor func(memory, disk model.Bytes, nodes int) map[string]string
 	// FixedMemory returns how much memory a server with these parameters allocates, or 0.
 	FixedMemory func(parameters map[string]string) model.Bytes
+	// FixedDisk returns how much disk space such a server may use beside its data, or 0.
+	FixedDisk func(parameters map[string]string) model.Bytes
 
 	// SignalMainProcess is set if only the main process may receive the stop signal, and SIGHUP
 	// reloads its configuration.

@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
 	"ferryman/internal/engines/builtin"
+	"ferryman/internal/host/diskspace"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -117,6 +118,10 @@ func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 	}
 	if fixed := builtin.Get(out.Engine).FixedMemory; fixed != nil && s.Accepted != nil {
 		out.Memory, out.FixedMemory = model.Bytes(proc.MemoryLimit()), fixed(s.Accepted.Document.Database.Parameters)
+	}
+	if fixed := builtin.Get(out.Engine).FixedDisk; fixed != nil && s.Accepted != nil {
+		_, size, _ := diskspace.Of(d.Config.All()[0].DataDir) // zero refuses no host
+		out.Disk, out.FixedDisk = model.Bytes(size), fixed(s.Accepted.Document.Database.Parameters)
 	}
 	out.Full = s.Accepted != nil && nodes >= s.Accepted.Document.Nodes
 	return out

@@ -137,6 +137,10 @@ func (p *planner) checkInvitation() error {
 		return fmt.Errorf("%w: this host has %s of memory for the database, and the cluster's parameters allocate %s at "+
 			"once; use a host with twice that, or lower them with `ferryman desired set`", model.ErrRefused,
 			p.Memory.Human(), in.FixedMemory.Human())
+	case p.Disk > 0 && p.Disk < in.Disk && p.Disk < 2*in.FixedDisk && !p.keepsData(): // a replica may have more volumes
+		return fmt.Errorf("%w: this host has a disk of %s for the database, and the cluster's parameters allow %s for "+
+			"WAL alone; mount a disk of at least twice that, or lower them with `ferryman desired set`",
+			model.ErrRefused, p.Disk.Human(), in.FixedDisk.Human())
 	case !plainName.MatchString(in.Username):
 		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; copy a member's configuration, and "+
 			"run `ferryman setup` and `ferryman join`", model.ErrRefused, in.Username)
