@@ -83,9 +83,11 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	node := positions.Contender(c, n, answered(h))
 	if h.Rank == 3 || e.f.By != "" && e.isFromUnreportedPromotion(h) {
 		node.Order = math.MaxInt
+	} else {
+		node.Inconclusive = e.whyInconclusive(h, in)
 	}
 	node.Candidate = n.Member.Want != model.WantMaintenance && !n.Member.Lost
-	node.Ineligible, node.Inconclusive, node.Failed = e.objection(n, h), e.whyInconclusive(h, in), n.Primary
+	node.Ineligible, node.Failed = e.objection(n, h), n.Primary
 	node.Replicates = live && !n.Primary && node.Order > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
 	node.Supplies = n.Incompatible != "" // State.CannotReplace does not know that it is excluded
 	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
@@ -101,8 +103,8 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 }
 
 // isFromUnreportedPromotion reports whether h is on an unrecorded history that the last promotion,
-// which has no outcome, must have started: h is the answer of the promoted node, or of a replica
-// that streamed from it. State.CannotReplace cannot see that, so it takes an operator's consent to
+// which has no outcome, must have started: the promoted node is on it, or a replica that streamed
+// from that node. State.CannotReplace cannot see that, so it takes an operator's consent to
 // promote this node.
 func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	last := e.c.Steps.LastPromotion()
@@ -113,7 +115,10 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		return o.Position > h.Position && (o.Rank > 0 || h.Node == last.Node && o.History != h.History)
 	})
-	return !behind && (h.Node == last.Node || last.Node == e.f.From && e.KeptRunning(h.Node)) && e.promotedByHand(h) == ""
+	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
+		return o.History == h.History && e.promotedByHand(o) == "" &&
+			(o.Node == last.Node || last.Node == e.f.From && e.KeptRunning(o.Node))
+	})
 }
 
 // objection returns why n, whose answer is h, must not be promoted, or "".
@@ -188,13 +193,15 @@ func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 }
 
 // beforePromotionPoint objects if h reports the newest history without having reached its start,
-// and another node is further along in the parent history. Naming a node overrides this.
+// and another candidate is further along in the parent history. Naming a node overrides this.
 func (e Election) beforePromotionPoint(h model.Held) string {
 	if e.f.To != "" || e.c.Steps.EffectiveHistory(h.History, h.Position) == h.History {
 		return ""
 	}
 	for _, other := range e.Answers {
-		if len(other.Blockers) == 0 && positions.IsAhead(e.c, answered(other), answered(h)) {
+		n, _ := e.c.Node(other.Node)
+		promotable := len(other.Blockers) == 0 && (n.Primary || n.Settings.Promotable())
+		if promotable && positions.IsAhead(e.c, answered(other), answered(h)) {
 			return fmt.Sprintf("replica %s has not caught up to the point where %s began, and node %s has more data",
 				e.c.Name(h.Node), model.HistoryText(h.History), e.c.Name(other.Node))
 		}
