@@ -53,6 +53,23 @@ func TestStandbyCluster(t *testing.T) {
 	})
 }
 
+func TestFirstNodeOfAStandbyClusterCanLeave(t *testing.T) {
+	t.Parallel()
+	leaving := func() *sit {
+		x := standbyCluster(nil).add("n4").member("n3", func(m *model.Member) { m.Want = model.WantLeaving })
+		first, _ := x.s.Member("n3")
+		x.s.Founder = first.ID
+		return x
+	}
+	ahead := func(in *model.Instance) { in.Position++ }
+	stalled := func(in *model.Instance) { in.Streaming = false }
+	try(t, []row{
+		{"other nodes have its data", leaving(), "stop n3; vote n4", ""},
+		{"it alone has the last WAL", leaving().instance("n3", ahead).instance("n1", stalled).
+			instance("n2", stalled).instance("n4", stalled), "vote n4", "no-primary"},
+	})
+}
+
 func TestStandbyClusterPromotion(t *testing.T) {
 	t.Parallel()
 	at := func(token string) *sit { return standbyCluster(&model.StandbyPromotion{At: token}) }

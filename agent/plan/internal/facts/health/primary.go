@@ -63,9 +63,29 @@ func RoleChangeBeforeUpdates(c *facts.Cluster) string {
 	return RoleChange(c)
 }
 
-// HasOnlyDatabase reports whether n is the bootstrap node and there is no primary yet.
+// HasOnlyDatabase reports whether a cluster without a primary needs the data of n: it is the
+// bootstrap node or, in a standby cluster, no staying node has its WAL or is receiving that.
 func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
-	return c.State.Initialised && c.State.Primary.Epoch == 0 && n.ID() == c.State.Founder
+	if !c.State.Initialised || c.State.Primary.Epoch > 0 {
+		return false
+	}
+	if c.State.Standby == nil {
+		return n.ID() == c.State.Founder
+	}
+	own := standbyInstance(n)
+	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
+		in := standbyInstance(o)
+		return o.ID() != n.ID() && o.View.Reachable && in.Initialised && !in.Diverged &&
+			(in.Streaming || in.Position >= own.Position)
+	})
+}
+
+// standbyInstance returns the last status of n's only database. A standby cluster records no slot.
+func standbyInstance(n upgrade.Node) model.Instance {
+	if all := n.View.Status.Services; len(all) > 0 {
+		return all[0].Instance
+	}
+	return model.Instance{Initialised: len(n.Member.Services) > 0}
 }
 
 // LeaseLengthStableFor returns how long this leader has seen the lease have its committed length.
