@@ -132,6 +132,8 @@ type Facts struct {
 	// of the service.
 	HandsOver, Carried bool
 	Why                string
+	// Standby is set in a standby cluster. Hooks then only learn that a primary was demoted.
+	Standby bool
 
 	unsettled bool // some hook has not been notified of the role yet
 }
@@ -160,6 +162,9 @@ func due(told *reportedState, now Facts, ahead notice, lost bool) (Event, report
 	}
 	next := *told
 	switch {
+	case now.Standby:
+		next.Role = model.RoleReplica
+		return OnRoleChange, next
 	case ahead.upgrade && !told.Carried:
 		next.Carried = true
 		return BeforeUpgrade, next

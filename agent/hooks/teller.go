@@ -74,6 +74,11 @@ type line struct {
 	waiting []chan struct{}         // closed when no event is pending
 }
 
+// mayActAsPrimary reports whether the hook has yet to learn that the service is not the primary.
+func (l *line) mayActAsPrimary() bool {
+	return l.told != nil && (l.told.Role == model.RolePrimary || l.lost)
+}
+
 // New returns a Teller with the state saved in Config.File.
 func New(cfg Config) *Teller {
 	t := &Teller{cfg: cfg, dirty: make(chan struct{}, 1), slots: map[string]*slot{}}
@@ -272,7 +277,7 @@ func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 func (t *Teller) next(s *slot, l *line) (e Event, next, before reportedState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for s.facts != nil {
+	for s.facts != nil && (!s.facts.Standby || l.mayActAsPrimary()) {
 		e, next = due(l.told, s.now(), s.ahead, l.lost)
 		if l.told != nil {
 			before = *l.told

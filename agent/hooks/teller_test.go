@@ -294,3 +294,17 @@ func TestOnCheckHook(t *testing.T) {
 		}
 	}
 }
+
+func TestStandbyClusterReportsOnlyTheEndOfThePrimaryRole(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	h := open(t, dir, nil, every(t, dir, ""))
+	h.is(Facts{Standby: true, Role: model.RoleReplica, Up: true, StartID: "1"})
+	h.want()
+	h.is(facts(model.RolePrimary, 4))
+	h.want("on_role_change primary orders")
+	h.is(Facts{Standby: true, Role: model.RoleReplica, Up: true, StartID: "2"})
+	h.want("on_role_change replica orders")
+	h.is(Facts{Standby: true, Role: model.RoleReplica})
+	h.want()
+}

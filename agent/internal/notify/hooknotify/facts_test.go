@@ -89,3 +89,13 @@ func TestOnlyDatabasesThatAMajorUpgradeStopsAreUpdating(t *testing.T) {
 		}
 	}
 }
+
+// Otherwise the former primary would keep its virtual IP.
+func TestDemotedClusterHasNoPrimary(t *testing.T) {
+	t.Parallel()
+	s := model.State{Standby: &model.StandbyState{Epoch: 4}}
+	f, ok := serviceFacts(s, "n1", model.ServiceStatus{Traits: model.Traits{Primaries: 1}})
+	if !ok || !f.Standby || f.Role != model.RoleReplica {
+		t.Errorf("got %+v, %t; want a replica of a standby cluster", f, ok)
+	}
+}

@@ -219,6 +219,9 @@ func isUpdating(s model.State, id model.NodeID, slot string) bool {
 
 // serviceFacts returns a service's state for hooks, or false if it has not been observed yet.
 func serviceFacts(s model.State, id model.NodeID, svc model.ServiceStatus) (hooks.Facts, bool) {
+	if s.Standby != nil {
+		return hooks.Facts{Standby: true, Role: model.RoleReplica}, true
+	}
 	singlePrimary := svc.Traits.Primaries == 1
 	if svc.Instance.Reason == runner.NotObserved || singlePrimary && s.Primary.Epoch == 0 {
 		return hooks.Facts{}, false
