@@ -95,6 +95,25 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	n.untilWithUpkeep("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
 }
 
+func TestStandbyClusterReportsClientsThatItWouldRefuse(t *testing.T) {
+	t.Parallel()
+	source, n := newInstance(t, server(t), nil).bootstrap(), newInstance(t, server(t), nil)
+	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{source.cfg.Address}}})
+	n.start()
+	n.copyRemote(false)
+	admit := func(n *instance, rules string) {
+		rules += "\nhost all,replication all 127.0.0.0/8 scram-sha-256"
+		n.must(model.OpConfigure, model.Args{Parameters: map[string]string{model.ParameterAccess: rules}})
+	}
+	const rule = "host shop shop 192.0.2.0/24 scram-sha-256"
+	warns := func(in model.Instance) bool { return strings.Contains(strings.Join(in.Differs, ""), "host shop shop") }
+	admit(source, rule)
+	admit(n, "")
+	n.untilWithUpkeep("the missing rule is reported", warns)
+	admit(n, rule)
+	n.untilWithUpkeep("the warning ends", func(in model.Instance) bool { return in.Healthy && !warns(in) })
+}
+
 func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	t.Parallel()
 	program := server(t)

@@ -191,6 +191,12 @@ func (k *SlotKeeper) checkSlots(
 		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
 		tasks, err = k.tendStandby(ctx, c, in, p, st.From)
 		return in, err
+	case st.FollowsRemote() && in.StreamsFrom(st.RemoteAddress):
+		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
+		if source, failed := k.dialer.LoginAnyDatabase(ctx, st.RemoteAddress, k.dialer.User()); failed == nil {
+			defer source.Close() // the standby's own survey reports a failure
+			k.upkeep.differences = k.differingAccess(ctx, c, source)
+		}
 	case in.IsReplayBlocked() && !in.IsStreaming() && st.From != "":
 		return session.Info{}, k.server.Reconnect(ctx, c, st.From)
 	}
@@ -270,7 +276,8 @@ func (k *SlotKeeper) tendStandby(
 }
 
 // differingAccess returns a warning if this standby's pg_hba.conf would refuse clients that the
-// primary admits. Lines for single members are expected to differ between hosts.
+// primary admits. Lines for single members are expected to differ between hosts, and those for the
+// agents' role between the clusters of two sites.
 func (k *SlotKeeper) differingAccess(ctx context.Context, standby, primary *session.Client) []string {
 	var here, there hba.Rules
 	if standby.Query(ctx, hba.Query, &here) != nil || primary.Query(ctx, hba.Query, &there) != nil {
@@ -287,6 +294,9 @@ func (k *SlotKeeper) differingAccess(ctx context.Context, standby, primary *sess
 	}
 	var lines []string
 	for _, r := range lacking {
+		if cluster.Standby != nil && slices.Equal(r.Users, []string{k.dialer.User()}) {
+			continue
+		}
 		if network := r.Network(); !network.IsSingleIP() || !slices.Contains(members, network.Addr()) {
 			lines = append(lines, r.String())
 		}
