@@ -323,7 +323,7 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 		if text != last {
 			last, changed = text, time.Now()
 		}
-		if text != shown && (done || time.Since(printed) > time.Second) {
+		if text != shown && (done || time.Since(printed) > quickstart.PauseBetween(shown, text)) {
 			shown, printed = text, time.Now()
 			cli.Say(c, "%s", text)
 		}

@@ -77,7 +77,9 @@ func (r Request) Instance() config.Instance { return config.InstanceOf(r.ConfigP
 type planner struct {
 	Request
 	password []byte
-	changes  []engine.Change
+	// isNewPassword is set if no other server knows the password.
+	isNewPassword bool
+	changes       []engine.Change
 }
 
 // Plan returns the changes that make the host a node, in order. If the invitation's secrets have
@@ -215,7 +217,7 @@ func (p *planner) addPassword() error {
 		return fmt.Errorf("%w: the join token cannot fetch the database's password from the contacted member; create "+
 			"one there with `ferryman certs token --with-secrets`, or put the password in %s", model.ErrRefused, path)
 	default:
-		p.password, from = []byte(rand.Text()+"\n"), "a new random password"
+		p.password, p.isNewPassword, from = []byte(rand.Text()+"\n"), true, "a new random password"
 	}
 	if len(p.password) > 0 {
 		p.add(p.write(path, p.password, p.User()), "write %s with %s, for user %s only", path, from, p.User())
@@ -331,7 +333,31 @@ func (p *planner) addDesiredState() error {
 	default:
 		p.add(p.write(path, content, ""), "write %s:%s", path, indented(content))
 	}
-	return nil
+	return p.checkSourceSecrets(doc)
+}
+
+// checkSourceSecrets fails if doc copies another cluster's database, and this host lacks that
+// cluster's secrets. The agent would keep retrying.
+func (p *planner) checkSourceSecrets(doc model.Document) error {
+	if doc.Standby != nil && p.isNewPassword {
+		return fmt.Errorf("%w: a standby cluster needs the source cluster's password; put it in %s",
+			model.ErrRefused, p.PasswordFile())
+	}
+	b := doc.Backups
+	if b == nil || b.Bootstrap == nil && doc.Standby == nil || len(p.Engine.Roles) > 0 {
+		return nil
+	}
+	r := b.Repository
+	if b.Bootstrap != nil && b.Bootstrap.Repository != nil {
+		r = *b.Bootstrap.Repository
+	}
+	path := filepath.Join(p.Base.Backups.SecretsDir, r.Secrets, dbhooks.EncryptionKeyFile)
+	key, err := p.Host.Read(path)
+	if err == nil && len(key) == 0 && !r.Unencrypted {
+		err = fmt.Errorf("%w: the backups in %s cannot be read without their key; put it in %s, for user %s",
+			model.ErrRefused, r, path, p.User())
+	}
+	return err
 }
 
 // allowPackage lets a later `ferryman upgrade` install other versions of the installed package.

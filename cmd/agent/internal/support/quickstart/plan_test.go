@@ -168,6 +168,10 @@ func TestPlan(t *testing.T) {
 			want: "mount a disk", not: "systemctl"},
 		"a disk as small as the member's": {want: "--with-secrets", not: "mount a disk",
 			request: Request{Disk: 20 << 30, Invitation: &rpc.Invitation{Engine: "postgresql", Disk: 20 << 30, FixedDisk: 16 << 30}}},
+		"a standby cluster without the source's password": {want: "source cluster's password", not: "systemctl",
+			request: Request{Desired: []byte("{generation: 1, nodes: 1, database: {engine: postgresql}, standby: {sources: ['e1:5432']}}")}},
+		"a recovery without the key": {want: "backup/encryption-key", not: "systemctl", request: Request{Desired: []byte(
+			"{cluster: orders, generation: 1, nodes: 1, database: {engine: postgresql}, backups: {repository: {path: /b}, bootstrap: {}}}")}},
 		"a backup secret": {request: Request{Invitation: invited(rpc.Secrets{Password: []byte("p"), Backups: []rpc.BackupSecret{{Name: "encryption-key", Content: []byte("k")}}})},
 			want: "encryption-key of \"postgres\": k"},
 		"peer sends a path traversal as a secret set": {request: Request{Invitation: invited(rpc.Secrets{Backups: []rpc.BackupSecret{{Set: "..", Name: "encryption-key"}}})},

@@ -3,6 +3,7 @@ package quickstart
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -53,6 +54,17 @@ func Progress(r model.Report, name string) (text string, done bool) {
 		return name + " is not healthy yet" + withCause(firstWait(r.Decision.Waits, m.ID)), false
 	}
 	return name + " is " + role, true
+}
+
+var figures = regexp.MustCompile(`\d[\d.hms]*`)
+
+// PauseBetween returns the least time between two messages of Progress. It is long if only figures
+// have changed, as in the countdown to a retry.
+func PauseBetween(shown, next string) time.Duration {
+	if figures.ReplaceAllString(shown, "") == figures.ReplaceAllString(next, "") {
+		return 15 * time.Second
+	}
+	return time.Second
 }
 
 // awaitsCertification reports whether the cluster is about to learn that svc passes verification.
