@@ -169,7 +169,7 @@ func (r report) majorProblems() (rows [][]text) {
 			model.Brief(w.Reason)}})
 	case w.Status == model.WayBackUnknown && m.Analyzed && !m.BlocksWrites():
 		rows = append(rows, []text{{"way back", amber}, {s: "unconfirmed: " + model.Brief(w.Reason) +
-			"; restore " + w.Reserve + ", or give the way back up with `ferryman rollout release-reserve`"}})
+			"; if this lasts, repair " + w.Reserve + ", or give the way back up with `ferryman rollout release-reserve`"}})
 	}
 	if m.Undo != nil && m.Reason != "" {
 		rows = append(rows, []text{{"undo", dim}, {s: fmt.Sprintf("requested by %s %s ago, and given up: %s",

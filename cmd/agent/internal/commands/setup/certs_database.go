@@ -48,7 +48,8 @@ file and you pass --confirm. The servers then get certificates from the new CA.`
 					return err
 				}
 				if r.State.DatabaseCA.Rotating {
-					cli.Say(c, "once all clients have this file, run `ferryman certs database-ca --confirm`")
+					cli.Say(c, "once all clients have this file, and any standby cluster has it in standby.sourceCA, "+
+						"run `ferryman certs database-ca --confirm`")
 				} else if r.State.DatabaseCA.Previous != "" {
 					cli.Say(c, "the previous CA is included until every server, also any that is down, has a new certificate")
 				}

@@ -70,8 +70,11 @@ func (r *reviewer) reviewCA(ca *model.DatabaseCA) {
 		r.add("tls", "run `ferryman certs database-ca --rotate`", "no host has the database CA's key, so no certificate can be issued")
 	}
 	if ca.Previous != "" {
-		r.add("tls", "wait a few seconds, start the hosts that are down, or remove them with `ferryman leave`",
-			"the previous database CA is still trusted, because a server may present a certificate from it")
+		remedy := "wait a few seconds, start the hosts that are down, or remove them with `ferryman leave`"
+		if m := r.State.Major; m != nil && m.IsReserve(m.Reserve) {
+			remedy = "the reserve " + r.State.NodeName(m.Reserve) + " keeps its certificate until `ferryman rollout release-reserve`"
+		}
+		r.add("tls", remedy, "the previous database CA is still trusted, because a server may present a certificate from it")
 	}
 	if ca.Rotating {
 		r.add("tls", "give clients the new file, then run `ferryman certs database-ca --confirm`", "a rotation of the database CA is unfinished")
