@@ -120,8 +120,11 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	primary := c.PrimaryService()
 	restarts, _ := health.CrashLoop(c, c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
-	last := c.ServiceOn(dead).Instance
-	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || positions.IsAhead(c, last, primary.Instance))
+	// If it has lost data, the dead node may have the most, whatever that last reported.
+	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) ||
+		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+			return positions.IsAhead(c, c.ServiceOn(n).Instance, primary.Instance)
+		}))
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
 	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
 	allNeeded, needed := replication.WhyAllCopiesNeeded(c), replication.WhyCopyNeeded(c, dead)
