@@ -4,6 +4,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -93,6 +94,39 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	n.untilWithUpkeep("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	n.awaitAnswer("1 2 3 4 5 6", allRows)
 	n.untilWithUpkeep("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
+}
+
+// PostgreSQL does not read the archive while it waits on the connection to a lost host.
+func TestPromotionDoesNotWaitForADeadConnection(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, map[string]string{"wal_receiver_timeout": "0"})
+	c.backUp(c.primary, true)
+	repository := c.repository
+	repository.Cluster = "shop-2"
+	n, lost := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
+	follow := func(source *instance) {
+		n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Repository: &repository, Addresses: []string{source.cfg.Address}}})
+	}
+	n.UseStores(nativebackup.OpenStore)
+	follow(c.primary)
+	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
+	n.start()
+	n.copyRemote(false)
+	n.untilWithUpkeep("it streams", func(in model.Instance) bool { return in.Streaming })
+
+	const sender = " from pg_stat_replication join pg_stat_activity a using (pid) where a.wait_event = 'WalSenderMain'"
+	var pid int
+	n.until("the sender is idle, and so holds no lock", func(model.Instance) bool {
+		pid, _ = strconv.Atoi(c.primary.ask("select coalesce(max(pid), 0)" + sender))
+		return pid > 0
+	})
+	succeed(t, syscall.Kill(pid, syscall.SIGSTOP))
+	defer func() { succeed(t, syscall.Kill(pid, syscall.SIGCONT)) }()
+	c.insert(1)
+	c.prepare()
+	follow(lost)
+	n.until("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
+	n.answers(allRows, "1")
 }
 
 func TestStandbyClusterReportsClientsThatItWouldRefuse(t *testing.T) {

@@ -301,6 +301,10 @@ func (k *SlotKeeper) differingAccess(ctx context.Context, standby, primary *sess
 			lines = append(lines, r.String())
 		}
 	}
+	if cluster.Standby != nil {
+		return report.List("pg_hba.conf refuses clients that the source cluster admits (%s); add those lines to "+
+			"database.access", lines)
+	}
 	return report.List("pg_hba.conf refuses clients that the primary admits (%s); add those lines, or set "+
 		"database.access for all nodes", lines)
 }

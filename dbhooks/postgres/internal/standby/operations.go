@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"syscall"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/archiving"
@@ -152,12 +153,23 @@ func (m *Manager) preflight(
 	if why := source.whyNotPromoted(own, in.Received, args.History != ""); why != "" {
 		block("%s", why)
 	}
+	if archived != nil && archived.LastRecord >= max(own.LSN, in.Received) && result.LiveSource == "" && !args.DryRun {
+		dropSilentConnection(data, in)
+	}
 	if archived == nil || len(result.Blockers) > 0 {
 		return result, nil
 	}
 	// Record the archive's end, so that the promoted server archives the later, streamed segments.
 	return result, fsutil.SaveRecord(m.cfg.Dir, archiving.MarkName,
 		archiving.Mark{System: own.System, Timeline: own.Timeline, Unarchived: uint64(archived.End())})
+}
+
+// dropSilentConnection terminates a WAL receiver that waits for a lost source. PostgreSQL would
+// read the rest of the archive only after wal_receiver_timeout.
+func dropSilentConnection(data string, in session.Info) {
+	if p, _ := postmaster.Find(data); p != nil && (!in.IsStreaming() || in.Receiver.Silence >= remoteTimeout.Seconds()) {
+		p.SignalChildren("walreceiver", syscall.SIGTERM)
+	}
 }
 
 // whyNotPromoted returns why the source cluster's state forbids a promotion at position own, or "".
@@ -212,7 +224,8 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instanc
 		out.Healthy = true
 		if why := m.remote.progress.Load().archiveProblem; why != "" {
 			out.Warnings = append(out.Warnings, "the standby gets WAL only by streaming; check that "+
-				"backups.repository is the source cluster's, including its name: "+why)
+				"backups.repository is the source cluster's, including its name, and is mounted on this host "+
+				"if it is a directory: "+why)
 		}
 	case problem == "":
 		out.Healthy = true
