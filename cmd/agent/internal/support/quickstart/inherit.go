@@ -3,14 +3,19 @@ package quickstart
 import (
 	"cmp"
 	"net"
+	"slices"
+
+	"ferryman/agent/rpc"
+	"ferryman/agent/source"
 )
 
 // Inherit takes the listeners and backup directories that this host does not set from the member
-// that invited it. Without them, a load balancer would find no primary after a failover to it.
+// that invited it. Without them, a load balancer would find no primary after a failover to it. The
+// first host takes its backup directories from the desired state.
 func (r *Request) Inherit() {
 	in := r.Invitation
 	if in == nil {
-		return
+		in = &rpc.Invitation{BackupDirectories: writtenDirectories(r.Desired)}
 	}
 	if r.Base.Telemetry.Listen == "" {
 		r.TelemetryListen = cmp.Or(r.TelemetryListen, r.ownListener(in.TelemetryListen))
@@ -24,6 +29,19 @@ func (r *Request) Inherit() {
 	if r.BackupDirs == nil && len(r.Base.Backups.Directories) == 0 {
 		r.BackupDirs = in.BackupDirectories
 	}
+}
+
+// writtenDirectories returns the directories to which a desired state has backups written.
+func writtenDirectories(desired []byte) []string {
+	doc, err := source.Read(desired, "desired.yaml") // Plan reports an error
+	if err != nil || doc.Backups == nil {
+		return nil
+	}
+	dirs := []string{doc.Backups.Repository.Path}
+	if second := doc.Backups.Second; second != nil {
+		dirs = append(dirs, second.Repository.Path)
+	}
+	return slices.DeleteFunc(slices.Compact(dirs), func(dir string) bool { return dir == "" })
 }
 
 // ownListener returns this host's counterpart of another host's listen address, which may be empty.

@@ -24,3 +24,11 @@ func TestJoiningHostInheritsSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestFirstHostMayWriteToTheRepositoryOfItsDesiredState(t *testing.T) {
+	r := Request{Services: []engine.Installation{{}}, Desired: []byte(
+		"{cluster: orders, generation: 1, nodes: 1, database: {engine: postgresql}, backups: {repository: {path: /mnt/b}}}")}
+	if r.Inherit(); !slices.Equal(r.BackupDirs, []string{"/mnt/b"}) {
+		t.Errorf("got the directories %q", r.BackupDirs)
+	}
+}

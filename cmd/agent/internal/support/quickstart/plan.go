@@ -351,13 +351,23 @@ func (p *planner) checkSourceSecrets(doc model.Document) error {
 	if b.Bootstrap != nil && b.Bootstrap.Repository != nil {
 		r = *b.Bootstrap.Repository
 	}
-	path := filepath.Join(p.Base.Backups.SecretsDir, r.Secrets, dbhooks.EncryptionKeyFile)
-	key, err := p.Host.Read(path)
-	if err == nil && len(key) == 0 && !r.Unencrypted {
-		err = fmt.Errorf("%w: the backups in %s cannot be read without their key; put it in %s, for user %s",
-			model.ErrRefused, r, path, p.User())
+	var needed []string
+	if !r.Unencrypted {
+		needed = append(needed, dbhooks.EncryptionKeyFile)
 	}
-	return err
+	if r.S3 != nil && !r.S3.InstanceRole {
+		needed = append(needed, dbhooks.AccessKeyIDFile, dbhooks.SecretKeyFile)
+	}
+	for _, name := range needed {
+		path := filepath.Join(p.Base.Backups.SecretsDir, r.Secrets, name)
+		if secret, err := p.Host.Read(path); err != nil {
+			return err
+		} else if len(secret) == 0 {
+			return fmt.Errorf("%w: the backups in %s cannot be read without %s; create that file, for user %s",
+				model.ErrRefused, r, path, p.User())
+		}
+	}
+	return nil
 }
 
 // allowPackage lets a later `ferryman upgrade` install other versions of the installed package.

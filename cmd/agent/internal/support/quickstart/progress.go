@@ -77,6 +77,7 @@ func awaitsCertification(s model.State, svc model.ServiceStatus) bool {
 
 // firstWait returns the planner's reason about a node, or else its first one.
 func firstWait(waits []model.Wait, node model.NodeID) string {
+	waits = slices.DeleteFunc(slices.Clone(waits), func(w model.Wait) bool { return w.Code == "complete" })
 	if len(waits) == 0 {
 		return ""
 	}
