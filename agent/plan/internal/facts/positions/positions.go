@@ -30,7 +30,7 @@ func Of(c *facts.Cluster, in model.Instance) election.Position {
 }
 
 // mayBeFromLostPromotion reports whether in's unrecorded history may come from a promotion whose
-// result was never reported: the promoted node has written on that history, or is the primary and
+// result was never reported: the promoted node is on that history, or is the primary and
 // has lost it in a crash. A history on which a replica was fenced was begun by hand instead.
 func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	own := c.PrimaryService().Instance
@@ -38,9 +38,11 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 		return false // a failover ranks it lower too, and no switchover to it could succeed
 	}
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
-	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position > last.Args.Position {
+	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position >= last.Args.Position {
 		promoted, _ := c.Node(last.Node)
-		explained = explained || c.ServiceOn(promoted).Instance.History == in.History
+		svc := c.ServiceOn(promoted)
+		// An engine that does not keep its history on disk invents one at every start.
+		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || in.Position > last.Args.Position)
 	}
 	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
