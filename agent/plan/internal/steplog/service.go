@@ -78,18 +78,32 @@ func (l Log) Starts(node model.NodeID, service string) Attempts {
 	return l.Attempts(node, service, model.OpStart, 0)
 }
 
+// A service that needs more starts in a row than this, each soon after the last, is crashing even
+// if no exit status says so.
+const (
+	maxBriefRuns = 3
+	briefRun     = 10 * time.Second
+)
+
 // CrashRestarts returns the closed starts of a service that count toward a crash loop. A start
 // after a clean shutdown does not count if a step had stopped the service, or if the engine fences
 // by shutting down, which the guard does without a step.
 func (l Log) CrashRestarts(node model.NodeID, svc model.ServiceStatus) (restarts Attempts) {
-	planned := false
+	planned, briefRuns := false, 0
+	var started time.Time
 	for i := range l.state.Ledger {
 		switch st := &l.state.Ledger[i]; {
 		case st.Node != node || st.Open():
 		case (st.Op == model.OpStop || st.Op == model.OpShutdown) && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
 			planned = planned || st.Outcome.Done()
+		case st.Service == svc.Slot && (st.Op == model.OpFence || replacesData(st) || st.Op == model.OpPromote && st.Outcome.Done()):
+			briefRuns = 0 // this step or the guard may have shut it down
 		case st.Op == model.OpStart && st.Service == svc.Slot:
-			if !st.Outcome.Done() || st.Outcome.FollowsCrash() || !planned && !svc.Traits.FenceStops {
+			if briefRuns++; planned || st.Since.Sub(started) > briefRun {
+				briefRuns = 0
+			}
+			started = st.Outcome.Ended
+			if !st.Outcome.Done() || st.Outcome.FollowsCrash() || !planned && !svc.Traits.FenceStops || briefRuns > maxBriefRuns {
 				restarts = append(restarts, *st)
 			}
 			planned = false
