@@ -103,9 +103,9 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 }
 
 // isFromUnreportedPromotion reports whether h is on an unrecorded history that the last promotion,
-// which has no outcome, must have started: the promoted node is on it, or a replica that
-// was not promoted by hand. State.CannotReplace cannot see that, so it takes an operator's
-// consent to promote this node.
+// which has no outcome, must have started: the promoted node is on it, or a replica that streamed
+// from that node, or no other history can be the promotion's. State.CannotReplace cannot see that,
+// so it takes an operator's consent to promote this node.
 func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	last := e.c.Steps.LastPromotion()
 	if h.History == "" || e.c.State.Order(h.History) > 0 || last == nil || last.Outcome.Done() {
@@ -115,10 +115,13 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		return o.Position > h.Position && (o.Rank > 0 || h.Node == last.Node && o.History != h.History)
 	})
+	onlyOne := !slices.ContainsFunc(e.Answers, func(o model.Held) bool {
+		return o.History != "" && o.History != h.History && (e.c.State.Order(o.History) == 0 || o.Node == last.Node)
+	})
 	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		n, _ := e.c.Node(o.Node)
-		return o.History == h.History && e.promotedByHand(o) == "" &&
-			(o.Node == last.Node || last.Node == e.f.From && e.c.ServiceOn(n).Instance.Role != model.RolePrimary)
+		followed := e.KeptRunning(o.Node) || onlyOne && e.c.ServiceOn(n).Instance.Role != model.RolePrimary
+		return o.History == h.History && e.promotedByHand(o) == "" && (o.Node == last.Node || last.Node == e.f.From && followed)
 	})
 }
 
