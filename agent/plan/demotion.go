@@ -36,7 +36,7 @@ func isDemoting(c *facts.Cluster) bool {
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
-	reportDiscardedWrites(c, p) // a standby cluster no longer can
+	reportDiscardedWrites(c, p) // no rule reports them after the demotion
 	primary := c.State.Primary
 	if _, fenced := c.State.DemotionProof(c.Now); fenced {
 		p.move(model.Transition{Kind: model.MoveDemoteCluster, Node: primary.Node})

@@ -25,6 +25,8 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), replication.WhyCopyNeeded(c, n); {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
+	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
+		p.add(awaitStandbyCopy(n))
 	case c.SinglePrimary && health.HasOnlyDatabase(c, n):
 		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
 			"no primary yet; keep it running until another node has cloned it", n.Name())
@@ -45,6 +47,12 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() && st.Op.ByLeader() }):
 		p.move(model.Transition{Kind: model.MoveForget, Node: n.ID()})
 	}
+}
+
+// awaitStandbyCopy says why a standby cluster keeps the node n.
+func awaitStandbyCopy(n upgrade.Node) *model.Wait {
+	return wait("no-primary", n.ID(), "%s cannot be removed yet: it may have WAL that no other node has received from "+
+		"the source cluster; let another node catch up, or run `ferryman leave %[1]s --revoke`", n.Name())
 }
 
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the

@@ -90,6 +90,8 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
 			"replaced until another node is the primary: bring the host back, or make sure that it is down "+
 			"and run `ferryman failover --primary-is-dead`", n.Name(), away)
+	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
+		return awaitStandbyCopy(n)
 	case health.HasOnlyDatabase(c, n):
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
 			"bring that host back",
@@ -120,7 +122,7 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	primary := c.PrimaryService()
 	restarts, _ := health.CrashLoop(c, c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
-	// If it has lost data, the dead node may have the most, whatever that last reported.
+	// If the primary has lost data, the dead node may have the most, whatever its last status was.
 	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) ||
 		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
 			return positions.IsAhead(c, c.ServiceOn(n).Instance, primary.Instance)

@@ -64,7 +64,7 @@ func RoleChangeBeforeUpdates(c *facts.Cluster) string {
 }
 
 // HasOnlyDatabase reports whether a cluster without a primary needs the data of n: it is the
-// bootstrap node or, in a standby cluster, no staying node has its WAL or is receiving that.
+// bootstrap node or, in a standby cluster, no staying node is streaming or has reached its position.
 func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 	if !c.State.Initialised || c.State.Primary.Epoch > 0 {
 		return false
@@ -73,10 +73,11 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 		return n.ID() == c.State.Founder
 	}
 	own := standbyInstance(n)
+	replaying := n.View.Reachable && own.Work != nil && own.History == "" // its position is unknown
 	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
 		in := standbyInstance(o)
-		return o.ID() != n.ID() && o.View.Reachable && in.Initialised && !in.Diverged &&
-			(in.Streaming || in.Position >= own.Position)
+		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())
+		return o.ID() != n.ID() && o.View.Reachable && usable && (in.Streaming || !replaying && in.Position >= own.Position)
 	})
 }
 
