@@ -82,6 +82,7 @@ type slotUpkeep struct {
 	timeline    uint32               // last timeline for which a checkpoint was requested
 	differences []string             // what would differ after a switchover
 	warnings    []string
+	sourceRules hba.Rules // the last that a standby cluster has read from its source
 
 	feedsReserve bool // the primary has slots for the reserve of a major upgrade
 }
@@ -191,12 +192,12 @@ func (k *SlotKeeper) checkSlots(
 		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
 		tasks, err = k.tendStandby(ctx, c, in, p, st.From)
 		return in, err
-	case st.FollowsRemote() && in.StreamsFrom(st.RemoteAddress):
+	case st.FollowsRemote():
 		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
-		if source, failed := k.dialer.LoginAnyDatabase(ctx, st.RemoteAddress, k.dialer.User()); failed == nil {
-			defer source.Close() // the standby's own survey reports a failure
-			k.upkeep.differences = k.differingAccess(ctx, c, source)
+		if in.StreamsFrom(st.RemoteAddress) {
+			k.readSourceRules(ctx, st.RemoteAddress)
 		}
+		k.upkeep.differences = k.differingAccess(ctx, c, k.upkeep.sourceRules)
 	case in.IsReplayBlocked() && !in.IsStreaming() && st.From != "":
 		return session.Info{}, k.server.Reconnect(ctx, c, st.From)
 	}
@@ -265,7 +266,7 @@ func (k *SlotKeeper) tendStandby(
 		toSync = nil
 	}
 	k.upkeep.differences = slices.Concat(replslot.UnsyncedWarnings(s.slots, toSync),
-		differingSettings(s.settings, s.primarySettings), k.differingAccess(ctx, c, primary))
+		differingSettings(s.settings, s.primarySettings), k.differingAccess(ctx, c, accessRules(ctx, primary)))
 	k.upkeep.warnings = replslot.StrandedWarnings(s.slots, s.primarySlots)
 	unarchived, err := k.archive.TrackPrimary(ctx, primary, in.Position(), s.space)
 	wanted := s.wantedSlots()
@@ -275,13 +276,31 @@ func (k *SlotKeeper) tendStandby(
 		k.setSlotSettings(ctx, c, replslot.SyncSettings(s.slots, toSync), replslot.LiftLimitForUserSlots(s.slots)))
 }
 
+// accessRules returns a server's rules, or nil. Each node reports its own unreadable file.
+func accessRules(ctx context.Context, c *session.Client) (rules hba.Rules) {
+	if c.Query(ctx, hba.Query, &rules) != nil {
+		return nil
+	}
+	return rules
+}
+
+// readSourceRules keeps the previous rules if the source is lost, when they matter most.
+func (k *SlotKeeper) readSourceRules(ctx context.Context, address string) {
+	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout/2) // leaves time for the local query
+	defer cancel()
+	if source, err := k.dialer.LoginAnyDatabase(ctx, address, k.dialer.User()); err == nil {
+		defer source.Close()
+		k.upkeep.sourceRules = accessRules(ctx, source)
+	}
+}
+
 // differingAccess returns a warning if this standby's pg_hba.conf would refuse clients that the
 // primary admits. Lines for single members are expected to differ between hosts, and those for the
 // agents' role between the clusters of two sites.
-func (k *SlotKeeper) differingAccess(ctx context.Context, standby, primary *session.Client) []string {
-	var here, there hba.Rules
-	if standby.Query(ctx, hba.Query, &here) != nil || primary.Query(ctx, hba.Query, &there) != nil {
-		return nil // each node reports its own unreadable file
+func (k *SlotKeeper) differingAccess(ctx context.Context, standby *session.Client, there hba.Rules) []string {
+	here := accessRules(ctx, standby)
+	if here == nil {
+		return nil
 	}
 	lacking := here.Lacks(there)
 	if len(lacking) == 0 {
@@ -289,7 +308,11 @@ func (k *SlotKeeper) differingAccess(ctx context.Context, standby, primary *sess
 	}
 	cluster, _ := dbhooks.ReadClusterInfo(k.cfg.Dir) // Tend reports an error
 	var members []netip.Addr
-	for _, member := range cluster.Members {
+	addresses := cluster.Members
+	if cluster.Standby != nil {
+		addresses = slices.Concat(addresses, cluster.Standby.Addresses)
+	}
+	for _, member := range addresses {
 		members = append(members, access.Resolve(ctx, member)...)
 	}
 	var lines []string
