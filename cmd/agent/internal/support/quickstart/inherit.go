@@ -15,7 +15,11 @@ import (
 func (r *Request) Inherit() {
 	in := r.Invitation
 	if in == nil {
-		in = &rpc.Invitation{BackupDirectories: writtenDirectories(r.Desired)}
+		desired := r.Desired
+		if desired == nil {
+			desired, _ = r.Host.Read(r.desiredFile()) // Plan reports an error
+		}
+		in = &rpc.Invitation{BackupDirectories: writtenDirectories(desired)}
 	}
 	if r.Base.Telemetry.Listen == "" {
 		r.TelemetryListen = cmp.Or(r.TelemetryListen, r.ownListener(in.TelemetryListen))

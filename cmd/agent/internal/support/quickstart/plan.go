@@ -344,7 +344,7 @@ func (p *planner) checkSourceSecrets(doc model.Document) error {
 			model.ErrRefused, p.PasswordFile())
 	}
 	b := doc.Backups
-	if b == nil || b.Bootstrap == nil && doc.Standby == nil || len(p.Engine.Roles) > 0 {
+	if b == nil || !b.HasFirst() || b.Bootstrap == nil && doc.Standby == nil || len(p.Engine.Roles) > 0 {
 		return nil
 	}
 	r := b.Repository
