@@ -135,7 +135,7 @@ func TestStatusDescribesEachMajorUpgradePhase(t *testing.T) {
 			"INCOMPLETE\nincomplete since 2026-05-04 02:42:01 UTC (20m); an undo would lose: the new table", ""},
 		"reserve down": {reversible, func(r *report, _ *model.MajorUpgrade) {
 			r.View.Nodes["c3"].Status.Services[0].Instance = model.Instance{}
-		}, "the reserve's database is not running; restore n10", ""},
+		}, "the reserve's database is not running; if this lasts, repair n10", ""},
 		"paused": {reversible, func(r *report, _ *model.MajorUpgrade) { r.State.Unmanaged = &model.Hold{At: now} },
 			"Reserve n10 stays on 15.18\nferryman rollout release-reserve", ""},
 		"undo abandoned": {reversible, func(_ *report, m *model.MajorUpgrade) {
