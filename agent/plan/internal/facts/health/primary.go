@@ -64,7 +64,7 @@ func RoleChangeBeforeUpdates(c *facts.Cluster) string {
 }
 
 // HasOnlyDatabase reports whether a cluster without a primary needs the data of n: it is the
-// bootstrap node or, in a standby cluster, no staying node is streaming or has reached its position.
+// bootstrap node or, in a standby cluster, no staying node streams or has reached its position.
 func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 	if !c.State.Initialised || c.State.Primary.Epoch > 0 {
 		return false
