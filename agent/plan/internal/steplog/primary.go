@@ -89,11 +89,20 @@ func (l Log) PromotionThatDiscarded(held model.Place, current string) *model.Ste
 			return nil
 		}
 		from := s.Order(st.Args.History)
-		if (from > 0 || !l.followsLostOutcome(i)) && order > from && order < l.orderReached(i, current) {
+		if (from > 0 || !l.followsLostOutcome(i)) && order > from && order < l.orderReached(i, current) &&
+			!l.beganAt(held, st.Args.Place()) {
 			return st
 		}
 	}
 	return nil
+}
+
+// beganAt reports whether start is the first place of a history that branched off at origin. The
+// two places then have the same writes.
+func (l Log) beganAt(start, origin model.Place) bool {
+	return start.Position == origin.Position && l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPromote && st.Outcome.Done() && st.Outcome.Result.Place() == start && st.Args.Place() == origin
+	}) != nil
 }
 
 // EndedForMajor reports whether node was stopped by a major upgrade, and promotion kept all writes
