@@ -290,7 +290,9 @@ func (k *SlotKeeper) readSourceRules(ctx context.Context, address string) {
 	defer cancel()
 	if source, err := k.dialer.LoginAnyDatabase(ctx, address, k.dialer.User()); err == nil {
 		defer source.Close()
-		k.upkeep.sourceRules = accessRules(ctx, source)
+		if rules := accessRules(ctx, source); rules != nil {
+			k.upkeep.sourceRules = rules
+		}
 	}
 }
 
