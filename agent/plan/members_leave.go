@@ -52,7 +52,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // awaitStandbyCopy says why a standby cluster keeps the node n.
 func awaitStandbyCopy(n upgrade.Node) *model.Wait {
 	return wait("no-primary", n.ID(), "%s cannot be removed yet: it may have WAL that no other node has received from "+
-		"the source cluster; let another node catch up, or run `ferryman leave %[1]s --revoke`", n.Name())
+		"the source cluster; let another node catch up, or give that WAL up with `ferryman leave %[1]s --revoke`", n.Name())
 }
 
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the

@@ -170,8 +170,8 @@ func fromState(s model.State, self model.NodeID, service string) dbhooks.Cluster
 			}
 		}
 	}
-	for _, second := range []bool{false, true} {
-		if b := s.BackupSet(second); b != nil && b.Prepare.Step > 0 && b.Policy.Repository.Path != "" {
+	for _, b := range s.BackupSets() {
+		if b.Prepare.Step > 0 && b.Policy.Repository.Path != "" {
 			info.UsedDirectories = append(info.UsedDirectories, b.Policy.Repository.Path)
 		}
 	}

@@ -363,8 +363,8 @@ func (p *planner) checkSourceSecrets(doc model.Document) error {
 		if secret, err := p.Host.Read(path); err != nil {
 			return err
 		} else if len(secret) == 0 {
-			return fmt.Errorf("%w: the backups in %s cannot be read without %s; create that file, for user %s",
-				model.ErrRefused, r, path, p.User())
+			return fmt.Errorf("%w: the backups in %s cannot be read without %s; copy that file from the "+
+				"cluster that wrote them, for user %s", model.ErrRefused, r, path, p.User())
 		}
 	}
 	return nil

@@ -172,6 +172,9 @@ func TestPlan(t *testing.T) {
 			request: Request{Desired: []byte("{generation: 1, nodes: 1, database: {engine: postgresql}, standby: {sources: ['e1:5432']}}")}},
 		"a recovery without the key": {want: "backup/encryption-key", not: "systemctl", request: Request{Desired: []byte(
 			"{cluster: orders, generation: 1, nodes: 1, database: {engine: postgresql}, backups: {repository: {path: /b}, bootstrap: {}}}")}},
+		"a recovery without the S3 keys": {want: "backup/s3-access-key-id", not: "systemctl", request: Request{Desired: []byte(
+			"{cluster: orders, generation: 1, nodes: 1, database: {engine: postgresql}, backups: {bootstrap: {}, repository: " +
+				"{unencrypted: true, s3: {endpoint: 'https://s3.example.com', region: west, bucket: backups}}}}")}},
 		"a backup secret": {request: Request{Invitation: invited(rpc.Secrets{Password: []byte("p"), Backups: []rpc.BackupSecret{{Name: "encryption-key", Content: []byte("k")}}})},
 			want: "encryption-key of \"postgres\": k"},
 		"peer sends a path traversal as a secret set": {request: Request{Invitation: invited(rpc.Secrets{Backups: []rpc.BackupSecret{{Set: "..", Name: "encryption-key"}}})},
