@@ -104,14 +104,14 @@ func (w *world) applyDefect(n *simNode, st model.Step) (fail string) {
 }
 
 // beginHistory starts a new history at a promotion. As in PostgreSQL, a restarted primary of
-// kindStops keeps its history unless it has lost writes.
-func (w *world) beginHistory(n *simNode, epoch uint64) {
+// kindStops keeps its history unless it has lost writes or missed an epoch.
+func (w *world) beginHistory(n *simNode, previousEpoch, epoch uint64) {
 	d := &n.db
 	lost := slices.ContainsFunc(w.nodes, func(o *simNode) bool {
 		_, branched := o.db.past[d.history]
 		return branched || o.db.history == d.history && !prefix(o.db.log, d.log)
 	})
-	if w.kind == kindStops && d.began == d.history && !lost {
+	if w.kind == kindStops && d.began == d.history && !lost && epoch <= previousEpoch+1 {
 		w.counts["histories kept"]++
 		return
 	}

@@ -317,9 +317,10 @@ func (w *world) effect(n *simNode, st model.Step) (res model.Result, fail string
 		if !d.initialised {
 			return res, "there are no data here", false
 		}
+		previousEpoch := d.epoch
 		d.epoch, d.held, d.fenced, d.writable, d.role, d.following, d.streaming = st.Args.Epoch, st.Args.Epoch, 0, true, model.RolePrimary, "", false
 		d.named, d.standby = true, false
-		w.beginHistory(n, st.Args.Epoch)
+		w.beginHistory(n, previousEpoch, st.Args.Epoch)
 		d.diverged, d.had = false, 0
 		w.checkWritable(n, st)
 		res.Position, res.History = uint64(len(d.log)), d.history
