@@ -128,7 +128,7 @@ func (e *Engine) tendServer(
 	defer e.monitor.Release(c)
 	e.tendLockout(ctx, c)
 	err = errors.Join(e.access.Tend(ctx, c, in, p), e.settings.RepeatRejectedReload(ctx, in, p),
-		e.archive.TendStatus(ctx, c, in, p.Data))
+		e.settings.HoldConnection(ctx, c, in), e.archive.TendStatus(ctx, c, in, p.Data))
 	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in), e.tendTLS(ctx, c, in))
 	if in.Started != e.upkeep.advisedAt {
 		if now, failed := c.Settings(ctx, []string{"shared_buffers"}); failed == nil {

@@ -176,3 +176,29 @@ func TestReplacedCertificateMayBeDeleted(t *testing.T) {
 		t.Errorf("got %+v, %v; want no problem with a file that the server does not load", in, err)
 	}
 }
+
+func TestLaggingReplicaKeepsItsConnection(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	cluster := primary.certify()
+	replica.ask("select pg_wal_replay_pause()")
+	for i := range 4 {
+		primary.ask(fmt.Sprintf("create table t%d (); select pg_switch_wal()", i))
+	}
+	replica.awaitAnswer("t", "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 40 * 2^20")
+	replica.untilWithUpkeep("upkeep has seen the server", func(in model.Instance) bool { return in.TLS != nil })
+	succeed(t, replica.Tend(t.Context()))
+
+	// The replica's own certificate shows when it has loaded the new configuration.
+	own, err := dbca.Create(replica.cfg.Dir, "shop", time.Now())
+	succeed(t, err)
+	replica.setCluster(dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(own),
+		Trusted: append(cluster.TLS.Trusted, string(own)), Verifiable: []string{primary.cfg.Address}}})
+	replica.untilWithUpkeep("it has a certificate", func(in model.Instance) bool { return in.TLS != nil && in.TLS.Issuer != "" })
+	replica.answers("select current_setting('primary_conninfo') ~ 'verify-full'", "f")
+
+	replica.ask("select pg_wal_replay_resume()")
+	replica.untilWithUpkeep("it verifies its source", func(model.Instance) bool {
+		return replica.ask("select count(*) from pg_stat_wal_receiver where status = 'streaming' and conninfo ~ 'verify-full'") == "1"
+	})
+}

@@ -156,8 +156,8 @@ func (m *Manager) EnsureSourceLoaded(ctx context.Context, p *postmaster.Process,
 		return nil // explainNoStream names the cause
 	}
 	var loaded bool
-	// The TLS options, which come last, may have changed since the configuration was written.
-	source, _, _ := strings.Cut(m.dialer.Conninfo(from), " sslmode=")
+	// The TLS options may have changed since the configuration was written.
+	source := withoutTLSOptions(m.dialer.Conninfo(from))
 	err := c.Query(ctx, "select to_json(split_part(current_setting('primary_conninfo'), ' sslmode=', 1) = "+
 		session.Literal(source)+")", &loaded)
 	if err != nil || loaded {

@@ -105,10 +105,10 @@ func (m *Manager) replicationSettings(st datadir.State) []conf.Setting {
 		all = append([]conf.Setting{conf.Set(conf.StandbyNames, st.Sync.Names)}, all...)
 	}
 	if from := st.Upstream(); from != "" {
-		all[len(all)-2].Value = m.dialer.Conninfo(from)
+		all[len(all)-2].Value = m.conninfo(from)
 		all[len(all)-1].Value = replslot.Name(m.cfg.Address)
 	} else if st.FollowsRemote() {
-		all[len(all)-2].Value = m.dialer.Conninfo(st.RemoteAddress)
+		all[len(all)-2].Value = m.conninfo(st.RemoteAddress)
 	}
 	return append(all, m.ApplyDelay()...)
 }

@@ -54,6 +54,9 @@ func (r *reviewer) reviewTLS() {
 		r.add("tls", fmt.Sprintf("move all clients to port %d, then run `%s`", policy.Port, set("database.tls.only=true")),
 			"the databases also accept plaintext")
 	} else if len(unverified) > 0 {
+		if policy.Managed {
+			remedy += "; a replica whose replay lags keeps its present connection"
+		}
 		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
 	}
 	if ca := r.State.DatabaseCA; ca != nil && r.doc.Database.TLS.Managed {
