@@ -94,8 +94,8 @@ func differingSettings(here, there map[string]string) []string {
 			unlike = append(unlike, fmt.Sprintf("%s is %q on this node but %q on the primary", name, here[name], there[name]))
 		}
 	}
-	return report.List("settings differ from the primary's (%s); set them for all "+
-		"nodes in database.parameters", unlike)
+	return report.List("settings differ from the primary's (%s); unless a rollout is changing them, "+
+		"set them for all nodes in database.parameters", unlike)
 }
 
 // ResetUpkeep forgets the findings and the tasks of earlier rounds.

@@ -117,7 +117,7 @@ func (a *appCreator) create() error {
 		}
 	}
 	// This comes last, because a rollout can wait for a host, or be superseded.
-	return a.withOutputAsMessages(a.followRollout)
+	return a.awaitRollout()
 }
 
 func (a *appCreator) openEngine() error {
@@ -155,7 +155,7 @@ func (a *appCreator) admit(exists bool) (admitted bool, err error) {
 	}
 	list, err := json.Marshal(insertRules(rules, added, exists))
 	if err == nil {
-		err = a.withOutputAsMessages(func() error { return a.assign([]edit.Assignment{{Key: "database.access", Value: string(list)}}) })
+		err = a.assignAsMessages(edit.Assignment{Key: "database.access", Value: string(list)})
 	}
 	if err == nil && a.out != "" {
 		cli.Say(a.cmd, "then repeat this command to create the role and the database")

@@ -108,7 +108,10 @@ func (b *backupsEnabler) enable() error {
 	}
 	repository, err := json.Marshal(b.repository)
 	if err == nil {
-		err = b.assignAndFollow(edit.Assignment{Key: "backups.repository", Value: string(repository)})
+		err = b.assignAsMessages(edit.Assignment{Key: "backups.repository", Value: string(repository)})
+	}
+	if err == nil && b.out == "" {
+		err = b.awaitRollout()
 	}
 	cli.Say(b.cmd, "KEEP A COPY of %s away from the cluster: without it, no backup can be read", keyPath)
 	if err != nil || b.out != "" {

@@ -104,23 +104,18 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	return e.publish(edited, doc)
 }
 
-// assignAndFollow publishes the changes and follows their rollout. It prints only messages, because
-// its callers have results of their own.
-func (e *desiredEditor) assignAndFollow(changes ...edit.Assignment) error {
-	return e.withOutputAsMessages(func() error {
-		if err := e.assign(changes); err != nil || e.out != "" {
-			return err
-		}
-		return e.followRollout()
-	})
-}
-
-// withOutputAsMessages calls f with the command's output going to standard error.
-func (e *desiredEditor) withOutputAsMessages(f func() error) error {
+// assignAsMessages is assign for commands that have results of their own on standard output.
+func (e *desiredEditor) assignAsMessages(changes ...edit.Assignment) error {
 	out := e.cmd.OutOrStdout()
 	e.cmd.SetOut(e.cmd.ErrOrStderr())
 	defer e.cmd.SetOut(out)
-	return f()
+	return e.assign(changes)
+}
+
+// awaitRollout is followRollout with one message for each event, instead of the whole status.
+func (e *desiredEditor) awaitRollout() error {
+	w := watchedRollout{generation: e.published}
+	return follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleUpgrade, w.done)
 }
 
 // followShutdown follows the stop or the start of the cluster, if the published desired state

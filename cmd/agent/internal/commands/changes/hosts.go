@@ -185,7 +185,7 @@ func follow(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, seen ui
 	shown := map[model.Wait]bool{}
 	_, err := k.Await(c, client, 0, func(r model.Report) (bool, error) {
 		for _, e := range r.State.Events {
-			if e.Seq > seen && (e.Bad || slices.Contains([]string{"turn", "hosts", "switchover", "shutdown"}, e.Kind)) {
+			if e.Seq > seen && (e.Bad || slices.Contains([]string{"turn", "hosts", "passage", "switchover", "shutdown"}, e.Kind)) {
 				cli.Say(c, "%s", model.Brief(e.Text))
 			}
 			seen = max(seen, e.Seq)
