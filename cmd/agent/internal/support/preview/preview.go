@@ -70,7 +70,11 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
 	p.Warnings = append(p.Warnings, repetitionWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
-	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
+	if before.TLSPolicy().Managed && !r.State.TLSPolicy().Managed {
+		p.Warnings = append(p.Warnings, "Ferryman will no longer issue or renew the databases' certificates; "+
+			"clients that verify them will fail unless you install your own")
+	}
+	if descriptor.ParameterWarnings != nil && before.Accepted != nil && r.State.Standby == nil {
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
 	}
 	if len(old.Envelope) > 0 && len(envelope) == 0 {
