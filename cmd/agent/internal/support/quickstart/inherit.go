@@ -1,7 +1,6 @@
 package quickstart
 
 import (
-	"cmp"
 	"net"
 	"slices"
 
@@ -21,15 +20,11 @@ func (r *Request) Inherit() {
 		}
 		in = &rpc.Invitation{BackupDirectories: writtenDirectories(desired)}
 	}
-	if r.Base.Telemetry.Listen == "" {
-		r.TelemetryListen = cmp.Or(r.TelemetryListen, r.ownListener(in.TelemetryListen))
-	}
+	r.TelemetryListen = r.listener(r.TelemetryListen, r.Base.Telemetry.Listen, in.TelemetryListen)
 	if len(r.Services) == 0 {
 		return
 	}
-	if r.Base.Database.HealthListen == "" {
-		r.HealthListen = cmp.Or(r.HealthListen, r.ownListener(in.HealthListen))
-	}
+	r.HealthListen = r.listener(r.HealthListen, r.Base.Database.HealthListen, in.HealthListen)
 	if r.BackupDirs == nil && len(r.Base.Backups.Directories) == 0 {
 		r.BackupDirs = in.BackupDirectories
 	}
@@ -46,6 +41,17 @@ func writtenDirectories(desired []byte) []string {
 		dirs = append(dirs, second.Repository.Path)
 	}
 	return slices.DeleteFunc(slices.Compact(dirs), func(dir string) bool { return dir == "" })
+}
+
+// listener returns the listen address to add to the configuration, or "".
+func (r *Request) listener(flag, configured, inviters string) string {
+	switch {
+	case flag == "none":
+		return ""
+	case flag != "" || configured != "":
+		return flag
+	}
+	return r.ownListener(inviters)
 }
 
 // ownListener returns this host's counterpart of another host's listen address, which may be empty.

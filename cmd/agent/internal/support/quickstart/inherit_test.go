@@ -14,6 +14,7 @@ func TestJoiningHostInheritsSettings(t *testing.T) {
 		{"", ":8008", ":8008"},
 		{"", "127.0.0.1:8008", "127.0.0.1:8008"},
 		{"", "10.0.0.1:8008", "n2:8008"},
+		{"none", ":8008", ""},
 		{":9000", ":8008", ":9000"},
 	} {
 		in := &rpc.Invitation{HealthListen: tt.member, TelemetryListen: tt.member, BackupDirectories: []string{"/mnt/backups"}}

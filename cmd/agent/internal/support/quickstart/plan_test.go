@@ -269,3 +269,15 @@ func TestMeasureAllowsForSlicesAndANewDirectory(t *testing.T) {
 		t.Errorf("got %d bytes of memory and %d of disk, want 2048 and the size of the file system", r.Memory, r.Disk)
 	}
 }
+
+func TestMeasureSharesTheHostWithOtherDatabases(t *testing.T) {
+	alone := Request{Services: []engine.Installation{{Settings: map[string]string{"data_dir": t.TempDir()}}}}
+	var database, witness config.Config
+	database.Database.Engine = "postgresql"
+	shared := alone
+	shared.Neighbours = []config.Config{database, witness}
+	alone.Measure(t.Context())
+	if shared.Measure(t.Context()); alone.Disk == 0 || shared.Memory != alone.Memory/2 || shared.Disk != alone.Disk/2 {
+		t.Errorf("got %d bytes of memory and %d of disk, want half of %d and %d", shared.Memory, shared.Disk, alone.Memory, alone.Disk)
+	}
+}
