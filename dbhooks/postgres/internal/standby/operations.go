@@ -154,7 +154,7 @@ func (m *Manager) preflight(
 		block("%s", why)
 	}
 	if archived != nil && archived.LastRecord >= max(own.LSN, in.Received) && result.LiveSource == "" && !args.DryRun {
-		dropSilentConnection(data, in)
+		result.Notes = append(result.Notes, dropSilentConnection(data, in)...)
 	}
 	if archived == nil || len(result.Blockers) > 0 {
 		return result, nil
@@ -166,10 +166,17 @@ func (m *Manager) preflight(
 
 // dropSilentConnection terminates a WAL receiver that waits for a lost source. PostgreSQL would
 // read the rest of the archive only after wal_receiver_timeout.
-func dropSilentConnection(data string, in session.Info) {
-	if p, _ := postmaster.Find(data); p != nil && (!in.IsStreaming() || in.Receiver.Silence >= remoteTimeout.Seconds()) {
-		p.SignalChildren("walreceiver", syscall.SIGTERM)
+func dropSilentConnection(data string, in session.Info) (notes []string) {
+	p, _ := postmaster.Find(data)
+	if p == nil || in.IsStreaming() && in.Receiver.Silence < remoteTimeout.Seconds() {
+		return nil
 	}
+	p.SignalChildren("walreceiver", syscall.SIGTERM)
+	if !in.IsStreaming() { // it was still connecting, which it retries anyway
+		return nil
+	}
+	return []string{fmt.Sprintf("closed the connection to the source server %s, which had been silent for %.0f s, "+
+		"in order to read the rest of the WAL archive", in.Receiver.Address(), in.Receiver.Silence)}
 }
 
 // whyNotPromoted returns why the source cluster's state forbids a promotion at position own, or "".
