@@ -1,15 +1,16 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/hba"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
@@ -39,24 +40,21 @@ func (e *Engine) withMember(ctx context.Context, address string, f func(*session
 // AccessRules implements engine.Applications.
 func (e *Engine) AccessRules(ctx context.Context, address string) ([]string, error) {
 	var text string
+	var parsed hba.Rules
 	err := e.withMember(ctx, address, func(c *session.Client) error {
-		return c.Query(ctx, "select to_json(pg_read_file(current_setting('hba_file')))", &text)
+		return cmp.Or(c.Query(ctx, "select to_json(pg_read_file(current_setting('hba_file')))", &text),
+			c.Query(ctx, hba.Query, &parsed))
 	})
 	if err != nil {
 		return nil, err
 	}
-	rules := accessRules(text)
-	return rules, checkNotHidden(rules, e.dialer.User())
+	return accessRules(text), checkNotHidden(parsed, e.dialer.User())
 }
-
-// withoutPassword matches a rule that admits role postgres over TCP without its stored password.
-var withoutPassword = regexp.MustCompile(`^host\w*\s+\S+\s+(\S+,)?(all|"?postgres"?)(,\S+)?\s+[^#]*` +
-	`\s(trust|ident|cert|gss|ldap|radius|pam)(\s|$)`)
 
 // checkNotHidden refuses rules that would be hidden by those for the agents, which precede
 // database.access. That matters only if the agents share the role postgres with other clients.
-func checkNotHidden(rules []string, agentRole string) error {
-	i := slices.IndexFunc(rules, withoutPassword.MatchString)
+func checkNotHidden(rules hba.Rules, agentRole string) error {
+	i := slices.IndexFunc(rules, func(r hba.Rule) bool { return r.AdmitsWithoutPassword(agentRole) })
 	if i < 0 || agentRole != session.BootstrapRole {
 		return nil
 	}

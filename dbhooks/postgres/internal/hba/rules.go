@@ -67,6 +67,13 @@ func (rules Rules) MayAdmit(l Login) bool {
 	return false
 }
 
+// AdmitsWithoutPassword reports whether the rule certainly applies to role, and admits it over TCP
+// without its stored password.
+func (r Rule) AdmitsWithoutPassword(role string) bool {
+	return strings.HasPrefix(r.Type, "host") && r.matchRole(role) == certainMatch &&
+		!slices.Contains([]string{"reject", "scram-sha-256", "md5", "password"}, r.Method)
+}
+
 func (r Rule) matchType(tls bool) ruleMatch {
 	switch r.Type {
 	case "local", "host":
