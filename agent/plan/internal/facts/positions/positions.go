@@ -167,6 +167,8 @@ func CompareWithReplicas(c *facts.Cluster, holder model.NodeID, own model.Instan
 			node.Candidate, node.Excluded, node.Dispensable = false, false, true
 		default:
 			node.Candidate = node.Candidate && IsAhead(c, in, own)
+			// Unlike neverPromote, an incompatibility is no decision to give up the node's writes.
+			node.Excluded = node.Excluded && n.Incompatible == ""
 		}
 		node.Replicates = true
 		e.Nodes = append(e.Nodes, node)
