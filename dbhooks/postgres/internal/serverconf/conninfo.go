@@ -20,7 +20,9 @@ const heldConninfoName = "ferryman-held-conninfo"
 // of primary_conninfo, the WAL receiver starts again at the replay position, whose WAL the primary
 // may have removed. Synchronous commits would then wait until replay has caught up.
 func (m *Manager) HoldConnection(ctx context.Context, c *session.Client, in session.Info) error {
-	if !in.IsStreaming() || in.Received <= in.Replayed+maxReconnectLag {
+	// Blocked replay would reconnect only when it resumes, with whatever lag it has by then.
+	lags := in.Received > in.Replayed+maxReconnectLag || in.IsReplayWaiting()
+	if !in.IsStreaming() || !lags {
 		return fsutil.RemoveFiles(m.cfg.Dir, heldConninfoName)
 	}
 	var running string
