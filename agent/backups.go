@@ -41,26 +41,38 @@ type repositoryChecker interface {
 	CheckRepository(context.Context, dbhooks.Repository) error
 }
 
-// checkRepository tests whether this node could write backups to r. A failed test is returned in
-// result.Blockers.
-func (n *node) checkRepository(ctx context.Context, r model.Repository, envelope []byte) (result model.Result, _ error) {
-	s := n.group.State()
+// repositoryChecker returns nil if none of this node's services can test a repository.
+func (n *node) repositoryChecker() repositoryChecker {
+	for _, svc := range n.services {
+		if checker, ok := svc.Backups.(repositoryChecker); ok {
+			return checker
+		}
+	}
+	return nil
+}
+
+// checkRepository tests whether this node could write backups to req.Repository. A failed test is
+// returned in result.Blockers.
+func (n *node) checkRepository(ctx context.Context, req rpc.PreflightRequest) (result model.Result, _ error) {
+	s, r := n.group.State(), *req.Repository
 	if !filepath.IsLocal("./" + r.Secrets) {
 		return result, fmt.Errorf("%w: %q is not a directory of secrets", model.ErrInvalid, r.Secrets)
 	}
-	if err := n.trust.CheckRepository(s, r, envelope); err != nil {
+	if err := n.trust.CheckRepository(s, r, req.Envelope); err != nil {
 		return result, err
 	}
-	for _, svc := range n.services {
-		if checker, ok := svc.Backups.(repositoryChecker); ok {
-			err := checker.CheckRepository(ctx, dbhooks.NewRepository(r, s.Cluster, n.cfg.Backups.SecretsDir))
-			if err != nil {
-				result.Blockers = []string{strings.ReplaceAll(err.Error(), "\n", "; ")}
-			}
-			return result, ctx.Err()
-		}
+	checker := n.repositoryChecker()
+	if checker == nil {
+		return result, fmt.Errorf("%w: this node's engine cannot test a backup repository", model.ErrRefused)
 	}
-	return result, fmt.Errorf("%w: this node's engine cannot test a backup repository", model.ErrRefused)
+	err := checker.CheckRepository(ctx, dbhooks.NewRepository(r, s.Cluster, n.cfg.Backups.SecretsDir))
+	if err == nil {
+		err = checkProbe(req)
+	}
+	if err != nil {
+		result.Blockers = []string{strings.ReplaceAll(err.Error(), "\n", "; ")}
+	}
+	return result, ctx.Err()
 }
 
 // Copier restores a copy of a database into a directory, outside the agent.

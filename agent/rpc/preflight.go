@@ -22,6 +22,8 @@ type PreflightRequest struct {
 	Args    model.Args   `json:"args"`
 	// Repository, if set, is tested instead: the cluster is about to write its backups there.
 	Repository *model.Repository `json:"repository,omitempty"`
+	// Probe, if set, names a file that the sender has created in the directory of Repository.
+	Probe string `json:"probe,omitempty"`
 	// Package, if set, is looked up instead; the result has its installed version.
 	Package string `json:"package,omitempty"`
 	// Envelope is the signed desired state from which Args come, if it is not active yet.
