@@ -47,6 +47,9 @@ func (e *Engine) AccessRules(ctx context.Context, address string) ([]string, err
 	})
 	if err != nil {
 		return nil, err
+	} else if !parsed.Known() {
+		return nil, fmt.Errorf("%w: pg_hba.conf on %s is empty or invalid; correct the errors that the view "+
+			"pg_hba_file_rules shows there", model.ErrRefused, address)
 	}
 	return accessRules(text), checkNotHidden(parsed, e.dialer.User())
 }

@@ -46,7 +46,8 @@ func (d Dir) CheckWritable() error {
 	const writable = 2
 	if err := syscall.Access(d.Root, writable); err != nil {
 		return fmt.Errorf("cannot write to %s: %w; make the database's user its owner, list it "+
-			"under backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent", d.Root, err)
+			"under backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent "+
+			"(agent.restartGeneration does that without a switchover)", d.Root, err)
 	}
 	return nil
 }

@@ -173,8 +173,10 @@ func (e *Exchange) store(all []rpc.BackupSecret) error {
 			err = atomicfile.Write(path, s.Content, 0o600)
 		}
 		if err != nil {
-			return fmt.Errorf("%w: %s cannot store a secret: %w; create %s there with the database's user as its "+
-				"owner, run `ferryman setup`, and restart the agent", model.ErrRefused, e.Name, err, e.BackupsDir)
+			return fmt.Errorf("%w: %s cannot store a secret: %w; on every database host, create %s with the "+
+				"database's user as its owner, list any backup directory under backups.directories in agent.yaml, "+
+				"and run `ferryman setup`; then raise agent.restartGeneration in the desired state",
+				model.ErrRefused, e.Name, err, e.BackupsDir)
 		}
 	}
 	return nil

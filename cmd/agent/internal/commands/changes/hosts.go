@@ -192,7 +192,8 @@ func follow(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, seen ui
 		}
 		for _, w := range r.Decision.Waits {
 			kind := model.Wait{Code: w.Code, Node: w.Node}
-			if w.Rule == rule && w.Code != "step" && w.Code != "stopped" && !shown[kind] {
+			holdsAll := w.Code == "frozen" || w.Code == "unmanaged"
+			if (w.Rule == rule || holdsAll) && w.Code != "step" && w.Code != "stopped" && !shown[kind] {
 				shown[kind] = true
 				cli.Say(c, "%s", model.Brief(w.Reason))
 			}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -55,12 +56,20 @@ func Diff(old, next model.Document) ([]Change, error) {
 	all := maps.Clone(settings[0])
 	maps.Copy(all, settings[1])
 	changes := []Change{}
-	for _, path := range slices.Sorted(maps.Keys(all)) {
+	for _, path := range slices.SortedFunc(maps.Keys(all), comparePaths) {
 		if c := (Change{path, settings[0][path], settings[1][path]}); c.Old != c.New {
 			changes = append(changes, c)
 		}
 	}
 	return changes, nil
+}
+
+var listIndex = regexp.MustCompile(`\[\d+\]`)
+
+// comparePaths keeps a list in its order, which matters for access rules.
+func comparePaths(a, b string) int {
+	pad := func(index string) string { return fmt.Sprintf("[%10s", index[1:]) }
+	return strings.Compare(listIndex.ReplaceAllStringFunc(a, pad), listIndex.ReplaceAllStringFunc(b, pad))
 }
 
 // flatten stores the scalars below value in settings, by path.

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+
+	"ferryman/model"
 )
 
 func TestSetGeneration(t *testing.T) {
@@ -37,5 +40,17 @@ func TestSaveKeepsLinkAndMode(t *testing.T) {
 	}
 	if info, err := os.Stat(file); err != nil || info.Size() != 3 || info.Mode() != 0o400 {
 		t.Errorf("got %+v, %v", info, err)
+	}
+}
+
+func TestDiffKeepsTheOrderOfAList(t *testing.T) {
+	const letters = "abcdefghijkl"
+	changes, err := Diff(model.Document{}, model.Document{Database: model.Database{Access: strings.Split(letters, "")}})
+	got := ""
+	for _, c := range changes {
+		got += c.New.(string)
+	}
+	if err != nil || got != letters {
+		t.Errorf("got %q, %v; want %q", got, err, letters)
 	}
 }
