@@ -33,6 +33,9 @@ type packagedServer struct {
 	port       int
 }
 
+// hasSeparateData reports whether the data directory is outside database.data_dir.
+func (s packagedServer) hasSeparateData() bool { return !strings.HasPrefix(s.data, s.own+"/") }
+
 const agentsRole = "ferryman"
 
 // findInstalled returns Debian's clusters and the servers of the RHEL family.
@@ -47,7 +50,8 @@ func findInstalled(root string) (all []engine.Installation) {
 		s.own = settings["data_dir"]
 		settings["username"], settings["listen"] = agentsRole, fmt.Sprint("0.0.0.0:", s.port)
 		all = append(all, engine.Installation{Unit: s.unit, User: "postgres", Port: s.port, Package: pkg,
-			OtherMajors: otherMajors(pkg), Settings: settings, NeedsPassword: true, Examine: s.examine})
+			OtherMajors: otherMajors(pkg), Settings: settings, LogDir: filepath.Join(s.data, "pg_wal"),
+			NeedsPassword: true, Examine: s.examine})
 	}
 	configs, _ := filepath.Glob(filepath.Join(root, "/etc/postgresql/*/*/postgresql.conf"))
 	for _, config := range configs {
@@ -111,6 +115,11 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 		return c, err
 	}
 	c.Kind, c.Paths = engine.PrimaryData, []string{s.data}
+	if parent := filepath.Dir(s.data); s.hasSeparateData() {
+		if _, err := run(ctx, "", "test", "-w", parent); err != nil {
+			c.Unmovable = "user postgres cannot write to " + parent
+		}
+	}
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
 		if fsutil.IsLink(dir) || fsutil.IsMount(dir) {
 			c.Unmovable = dir + " is a link or a mount point"
@@ -184,6 +193,15 @@ func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []
 		changes = append(changes, engine.Change{
 			Description: "create the superuser " + a.Username + " for the agents, unless it exists",
 			Apply:       func(ctx context.Context) error { return s.createRole(ctx, run, a) },
+		})
+	}
+	if !a.Running && s.hasSeparateData() { // the units can be given access only to a path that exists
+		changes = append(changes, engine.Change{
+			Description: "create the empty directory " + s.data + ", unless it exists",
+			Apply: func(ctx context.Context) error {
+				_, err := run(ctx, "", "sh", "-c", `[ -d "$1" ] || mkdir -m 700 -- "$1"`, "sh", s.data)
+				return err
+			},
 		})
 	}
 	// Ferryman writes the rules of a new data directory itself.

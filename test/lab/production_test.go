@@ -56,6 +56,7 @@ func TestProductionGuide(t *testing.T) {
 	s.quickStart(t, create[1], func(host string) string { return strings.Replace(create[2], "--zone b", "--zone "+host, 1) })
 	s.run(t, "n2", quickRollouts)
 	s.mustFail(t, "n2", "ferryman backups enable /shared/backups/missing", "does not exist") // and publishes nothing
+	s.mustFail(t, "n2", "ferryman backups enable /var/lib/ferryman", "not shared")
 	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
 	s.awaitCleanReview(t)
 	s.awaitOutputOnAll(t, localPsql+"'show shared_buffers'", "512MB")
@@ -178,6 +179,9 @@ func (s *productionTest) repeatCommands(t *testing.T) {
 // abortChange checks that no later command repeats an aborted change without saying so.
 func (s *productionTest) abortChange(t *testing.T) {
 	s.mustFail(t, "n1", "ferryman desired set database.parameters.shared_buffers=3GB", "shared memory")
+	s.ferryman(t, "n1", "freeze")
+	s.mustFail(t, "n1", "ferryman app create hr --network 10.1.0.0/16 --timeout 10s", "ferryman unfreeze")
+	s.ferryman(t, "n1", "unfreeze")
 	s.ferryman(t, "n1", "app create hr --network 10.1.0.0/16")
 	s.ferryman(t, "n1", "desired set database.parameters.lock_timeout=1h rollout.canary=1 rollout.bake=1h")
 	part := func(r model.Report) model.PartProgress { return r.State.Rollout.Part(model.PartDatabase) }
@@ -285,7 +289,15 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 	s.runBlock(t, labHosts[0], "exec >/root/token\n"+steps)
 	join := strings.NewReplacer("--join n1", "--join "+labHosts[0]+" --address "+spareHost+" --name "+old, "--zone b", "--zone new").
 		Replace(productionPage(t, "On each host")[2])
-	s.runBlock(t, spareHost, "echo "+s.run(t, labHosts[0], "tail -n 1 /root/token")+" | "+join)
+	join = "echo " + s.run(t, labHosts[0], "tail -n 1 /root/token") + " | " + join
+	s.run(t, spareHost, `major=$(ls /etc/postgresql); pg_dropcluster --stop $major main
+		mkdir /volume; mount -t tmpfs -o size=600M,mode=755 data /volume
+		pg_createcluster $major main -d /volume/main --start`)
+	s.mustFail(t, spareHost, join, "max_wal_size")
+	s.run(t, spareHost, "mount -o remount,size=64G /volume")
+	s.mustFail(t, spareHost, join, "cannot write to /volume")
+	s.run(t, spareHost, "chown postgres /volume")
+	s.runBlock(t, spareHost, join)
 	s.ferryman(t, spareHost, "switchover --dry-run "+old)
 	s.awaitCleanReview(t)
 	s.await(t, "all servers pass verification", harness.Holds(func(r model.Report) bool {

@@ -16,6 +16,8 @@ type Installation struct {
 	OtherMajors string
 	// Settings are further keys of the service's section in agent.yaml.
 	Settings map[string]string
+	// LogDir is where the server writes its WAL, if that can be outside data_dir.
+	LogDir string
 	// NeedsPassword is set if the agent logs in to the service.
 	NeedsPassword bool
 	// Examine reports what the server holds now, and changes nothing. It is nil if the package

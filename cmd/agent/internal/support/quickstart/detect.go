@@ -124,7 +124,7 @@ func (r *Request) Measure(ctx context.Context) {
 			}
 		}
 	}
-	dir := r.Services[0].Settings["data_dir"]
+	dir := cmp.Or(r.Services[0].LogDir, r.Services[0].Settings["data_dir"])
 	_, disk, err := diskspace.Of(dir) // zero keeps the default
 	for errors.Is(err, fs.ErrNotExist) && filepath.IsAbs(dir) {
 		dir = filepath.Dir(dir)
