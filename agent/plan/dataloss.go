@@ -26,6 +26,10 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"possible data loss: the primary %s is resuming writes from %s, but had reached %s "+
 				"(seen at %s); the writes in between may be MISSING",
 			n.Name(), kept, written.Place(), facts.Clock(written.At)))
+	} else if held := primary.Before; held != nil && held.History == c.State.Primary.History &&
+		written.Epoch != c.State.Primary.Epoch && held.Position > kept.Position {
+		// A new leader has not seen the history that a crash has undone, but the node's agent has.
+		reportReplicaAhead(c, p, model.Loss{Node: n.ID(), Held: *held, Kept: kept}, n.ID(), c.Now)
 	}
 	if primary.Writable {
 		return
