@@ -134,6 +134,8 @@ func (m major) awaitApproval(p *proposal) {
 		p.wait("major-approval", "", "the rehearsal of the major upgrade to %s passed, and writes will be blocked for "+
 			"about %s%s; run `ferryman rollout continue` to upgrade, or `ferryman rollout abort` to cancel",
 			m.To.Target.Version, m.Downtime(), risks)
+	case m.Reserve != "" && reserve == "" && gate.Open() && obstacle == "":
+		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
 	case m.awaitsBackup(backups):
 		var failure string
 		if reason := cmp.Or(backups.Prepare.Error, backups.Create.Error); reason != "" {
@@ -144,8 +146,6 @@ func (m major) awaitApproval(p *proposal) {
 		p.wait(gate.Code, "", "%s", gate.Reason)
 	case obstacle != "":
 		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", obstacle)
-	case m.Reserve != "" && reserve == "":
-		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
 	case len(m.Nodes) > 0: // advanceNode is taking the last preparation back
 	case delay > 0:
 		p.wait("backoff", "", "the preparation of the major upgrade will be repeated in %s", delay.Round(time.Second))
