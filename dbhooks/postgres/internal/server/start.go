@@ -157,7 +157,7 @@ func (c *Controller) prepareRole(
 		c.settings.AwaitCAKey(ctx)
 	}
 	if err == nil {
-		err = c.settings.WriteConfig(ctx, st, data)
+		err = errors.Join(c.settings.ReleaseConnection(), c.settings.WriteConfig(ctx, st, data))
 	}
 	if err == nil {
 		err = c.access.PrepareStart(ctx, data)
