@@ -8,6 +8,7 @@ import (
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/edit"
 	"ferryman/cmd/agent/internal/support/preview"
+	"ferryman/internal/fleet"
 	"ferryman/model"
 
 	"github.com/spf13/cobra"
@@ -115,6 +116,7 @@ func (e *desiredEditor) assignAsMessages(changes ...edit.Assignment) error {
 // awaitRollout is followRollout with one message for each event, instead of the whole status.
 func (e *desiredEditor) awaitRollout() error {
 	w := watchedRollout{generation: e.published}
+	w.published = func() fleet.Desired { return w.localFile(e.ConfigFile) }
 	return follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleUpgrade, w.done)
 }
 

@@ -179,21 +179,23 @@ func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, erro
 }
 
 // follow prints the events after seen and each new kind of wait of a rule, until done reports true.
+// When events stop coming, it adds the other rules' waits, such as a freeze.
 func follow(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, seen uint64, rule model.Rule,
 	done func(model.Report) (bool, error),
 ) error {
-	shown := map[model.Wait]bool{}
+	shown, progressed := map[model.Wait]bool{}, time.Now()
 	_, err := k.Await(c, client, 0, func(r model.Report) (bool, error) {
 		for _, e := range r.State.Events {
 			if e.Seq > seen && (e.Bad || slices.Contains([]string{"turn", "hosts", "passage", "switchover", "shutdown"}, e.Kind)) {
 				cli.Say(c, "%s", model.Brief(e.Text))
+				progressed = time.Now()
 			}
 			seen = max(seen, e.Seq)
 		}
 		for _, w := range r.Decision.Waits {
 			kind := model.Wait{Code: w.Code, Node: w.Node}
-			holdsAll := w.Code == "frozen" || w.Code == "unmanaged"
-			if (w.Rule == rule || holdsAll) && w.Code != "step" && w.Code != "stopped" && !shown[kind] {
+			relevant := w.Rule == rule || time.Since(progressed) > 5*time.Second && w.Code != "complete"
+			if relevant && w.Code != "step" && w.Code != "stopped" && !shown[kind] {
 				shown[kind] = true
 				cli.Say(c, "%s", model.Brief(w.Reason))
 			}
@@ -202,6 +204,8 @@ func follow(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, seen ui
 	})
 	if err != nil && c.Context().Err() != nil {
 		return errors.New("interrupted; the work goes on, see `ferryman status`")
+	} else if errors.Is(err, cli.ErrStillWaiting) {
+		return fmt.Errorf("%w; the work goes on, see `ferryman status`", err)
 	}
 	return err
 }
