@@ -121,7 +121,7 @@ func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 		out.Memory, out.FixedMemory = model.Bytes(proc.MemoryLimit()), fixed(s.Accepted.Document.Database.Parameters)
 	}
 	if fixed := builtin.Get(out.Engine).FixedDisk; fixed != nil && s.Accepted != nil {
-		_, size, _ := diskspace.Of(mainVolume(d.Config.All()[0])) // zero refuses no host
+		_, size, _ := diskspace.Of(logVolume(d.Config.All()[0])) // zero refuses no host
 		out.Disk, out.FixedDisk = model.Bytes(size), fixed(s.Accepted.Document.Database.Parameters)
 	}
 	out.Full = s.Accepted != nil && nodes >= s.Accepted.Document.Nodes
@@ -165,13 +165,13 @@ func (d *Desk) readSecrets(s model.State, tiers []string) (out *rpc.Secrets, err
 	return out, nil
 }
 
-// mainVolume returns the directory of a service's data, which need not be inside its data_dir.
-func mainVolume(db config.Database) string {
+// logVolume returns the directory of a service's WAL, which need not be inside its data_dir.
+func logVolume(db config.Database) string {
 	if find := builtin.Get(db.Engine).Layout; find != nil {
 		// Setup has copied what the unit's environment says into the configuration.
 		unit := engine.Unit{Getenv: func(string) (string, error) { return "", nil }}
 		if layout, err := find(engine.ServiceOf(db), unit); err == nil && len(layout.Volumes) > 0 {
-			return layout.Volumes[0]
+			return slices.Concat(layout.NestedMounts, layout.Volumes)[0]
 		}
 	}
 	return db.DataDir

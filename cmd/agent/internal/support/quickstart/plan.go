@@ -141,7 +141,7 @@ func (p *planner) checkInvitation() error {
 			p.Memory.Human(), in.FixedMemory.Human())
 	case p.Disk > 0 && p.Disk < in.Disk && p.Disk < 2*in.FixedDisk && !p.keepsData(): // a replica may have more volumes
 		return fmt.Errorf("%w: this host has a disk of %s for the database, and the cluster's parameters allow %s for "+
-			"WAL alone; mount a disk of at least twice that, or lower them with `ferryman desired set`",
+			"WAL alone (max_wal_size); mount a disk of at least twice that, or lower them with `ferryman desired set`",
 			model.ErrRefused, p.Disk.Human(), in.FixedDisk.Human())
 	case !plainName.MatchString(in.Username):
 		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; copy a member's configuration, and "+
@@ -168,8 +168,8 @@ func (p *planner) checkContent() error {
 	case len(p.Networks) > 0 && c.Admit == nil:
 		return fmt.Errorf("%w: --network does not apply to this engine", model.ErrInvalid)
 	case !p.keepsData() && c.Kind != engine.NoDatabase && c.Unmovable != "":
-		return refuse("cannot be moved aside, because %s; stop it, move its files away yourself, and run the "+
-			"command again", c.Unmovable)
+		return refuse("cannot be moved aside, because %s; stop it, move its files away yourself, leave the "+
+			"empty directory, and run the command again", c.Unmovable)
 	case !p.keepsData(), joins && c.Kind == engine.ReplicaData:
 	case c.Kind == engine.ReplicaData:
 		return refuse("is a replica; create the cluster on its primary's host and join this one, or %s", replace)
