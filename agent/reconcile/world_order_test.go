@@ -101,6 +101,12 @@ func (w *world) checkNewSteps(before model.State) {
 			if w.byID(id).isNew() {
 				continue // a new node does not degrade its zone
 			}
+			// The tier order lets nothing repair such a service before this stop.
+			o.Status.Services = slices.DeleteFunc(slices.Clone(o.Status.Services), func(s model.ServiceStatus) bool {
+				update, updating := w.state.Rollout.Passages[st.Node]
+				return updating && w.bad[s.Selected.Version] == "crash" && s.Selected.Version != update.Goal.Target.Version &&
+					slices.Index(tierOrder, s.Tier) > slices.Index(tierOrder, svc.Tier)
+			})
 			ok, why := o.Status.Healthy()
 			if !o.Reachable {
 				ok, why = false, "it has been unreachable since "+o.Contact.Format("15:04:05")
