@@ -61,18 +61,19 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	}
 
 	// PostgreSQL keeps retrying a rejected segment, so only the script's background worker can
-	// archive the later ones.
+	// archive the later ones. After an error, pgBackRest 2.59 finishes only the jobs that have begun.
 	lock, err := os.Open(dir + "/push.lock")
 	succeed(t, err)
 	succeed(t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
-	segments := c.writeSegments(0, 5)
+	segments := c.writeSegments(0, 3)
 	conflict := c.files("archive/shop/*/" + segments[0][:pgbackrest.FolderLength])[0] + "/" + segments[0] + "-" + strings.Repeat("0", 40)
 	succeed(t, os.WriteFile(conflict, nil, 0o600), lock.Close())
-	c.awaitSegment(segments[4])
+	c.awaitSegment(segments[2])
 	n.untilWithUpkeep("the rejected segment is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "different checksum") && in.Archive.Pending == 16<<20
 	})
 	succeed(t, os.Remove(conflict))
+	segments = append(segments, c.writeSegments(3, 2)...)
 	c.prepare()
 
 	fetch := func(segment string) bool {

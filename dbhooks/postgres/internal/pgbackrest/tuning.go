@@ -1,7 +1,6 @@
 package pgbackrest
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -127,13 +126,12 @@ func (t Tuning) CheckInstalled(ctx context.Context) error {
 	}
 	for _, command := range tunedCommands {
 		// The help for a command parses its configuration. An unknown option causes only a warning.
-		var messages bytes.Buffer
-		help := tool.command(ctx, "help", command)
-		help.Stderr = &messages
-		switch err := help.Run(); {
-		case messages.Len() > 0:
+		// Depending on the version, messages go to standard error or precede the help's title.
+		out, err := tool.command(ctx, "help", command).CombinedOutput()
+		switch messages, _, _ := strings.Cut("\n"+string(out), "\npgBackRest "); {
+		case strings.Contains(messages, "WARN:") || err != nil && len(out) > 0:
 			return fmt.Errorf("the installed pgBackRest rejects the pgbackrest parameters for %s: %s",
-				command, Summarize(messages.String()))
+				command, Summarize(messages))
 		case err != nil:
 			return cmp.Or(context.Cause(ctx), notInstalled(err))
 		}
