@@ -49,6 +49,8 @@ type NodeView struct {
 	DownSince time.Time `json:"downSince,omitzero"`
 	// StoppedAt is when this leader last saw a service stop after it had loaded its data, or zero.
 	StoppedAt time.Time `json:"stoppedAt,omitzero"`
+	// Returned is when the node last responded after a call had failed, or zero.
+	Returned time.Time `json:"returned,omitzero"`
 	// Moved is when this leader last saw progress in an Instance.Work, or zero.
 	Moved time.Time `json:"moved,omitzero"`
 	// StalledSince is when the node's replica stopped receiving data while behind the primary, or

@@ -112,6 +112,9 @@ func (t *term) recordStatus(w *watch, seen statusResult) {
 		t.offered(seen.status.Offer)
 		seen.status.Offer = nil
 		now.Status, now.Known, now.Reachable, now.Error, now.Contact = seen.status, true, true, "", seen.at
+		if old.Known && !old.Reachable {
+			now.Returned = seen.at
+		}
 		now.HealthySince = healthySince(old, seen)
 		s, index := t.Store.State()
 		now.Moved, now.StoppedAt = lastProgress(old, seen), lastStop(old, seen)

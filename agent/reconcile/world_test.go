@@ -305,6 +305,9 @@ func (w *world) observe() {
 		w.noteReport(n)
 		status := w.status(n)
 		v.Moved, v.StoppedAt = reconcile.See(&w.view, w.state.Primary, id, v, status, w.now)
+		if v.Known && !v.Reachable {
+			v.Returned = w.now
+		}
 		v.Status, v.Known, v.Contact, v.Reachable = status, true, w.now, true
 		v.CaughtUp = n.polls >= 2 && w.raft[id] != ""
 		if ok, _ := v.Status.Healthy(); !ok {

@@ -233,11 +233,12 @@ func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, ad
 }
 
 // isRecovering reports whether a service of n is making progress, or has had less than StallAfter
-// since its first start in this outage. A freeze can delay that start for any time.
+// since its first start in this outage. A freeze can delay that start for any time. A start before
+// the node was unreachable does not count, because it may have succeeded unseen.
 func isRecovering(c *facts.Cluster, n upgrade.Node, admitted []model.Step) bool {
 	return health.IsMakingProgress(c, n) || facts.AnyService(n, func(svc model.ServiceStatus) bool {
 		for _, st := range c.Steps.Starts(n.ID(), svc.Slot) {
-			if !st.Since.Before(n.View.DownSince) {
+			if !st.Since.Before(facts.Later(n.View.DownSince, n.View.Returned)) {
 				return c.Now.Sub(st.Since) < facts.StallAfter
 			}
 		}
