@@ -217,6 +217,12 @@ func (l Log) LastPromotionFailed(node model.NodeID) bool {
 	}))
 }
 
+// PromotionFailedOnce reports whether node's last promotion failed, and the one before succeeded.
+func (l Log) PromotionFailedOnce(node model.NodeID) bool {
+	all := l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0)
+	return len(all) > 1 && Failed(all.Last()) && all[len(all)-2].Outcome.Done()
+}
+
 // PromotedInEpoch reports whether the primary's last promotion succeeded and was for its epoch.
 func (l Log) PromotedInEpoch() bool {
 	primary := l.state.Primary

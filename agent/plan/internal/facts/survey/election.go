@@ -62,6 +62,13 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 		policy.Head = last.Position
 	}
 	v := election.Decide(evidence, policy)
+	// Another attempt with the old primary is better than waiting for consent to lose its writes.
+	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && c.Steps.PromotionFailedOnce(e.f.From) {
+		policy.Named = e.f.From
+		if again := election.Decide(evidence, policy); again.Outcome == election.Promote {
+			return again
+		}
+	}
 	const unsynchronized = "the primary's latest commits may not have been synchronous although durability is required"
 	switch unprotected := policy.Unconfirmed && !policy.Consent; {
 	case v.Node == "":
