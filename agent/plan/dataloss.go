@@ -71,7 +71,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 		if in.Before != nil {
 			places = append(append(places, *in.Before), in.Earlier...)
 		}
-		// A crash can return the primary to a history that this node has already left for a newer one.
+		// A crash can return the primary to a history that this node has already left.
 		movedOn := c.State.Order(in.History) > c.State.Order(primary.History)
 		for _, held := range places {
 			if held.History == primary.History && !movedOn {

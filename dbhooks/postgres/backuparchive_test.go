@@ -61,7 +61,7 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	}
 
 	// PostgreSQL keeps retrying a rejected segment, so only the script's background worker can
-	// archive the later ones. After an error, pgBackRest 2.59 finishes only the jobs that have begun.
+	// archive the later ones. After an error, pgBackRest 2.59 starts no further job.
 	lock, err := os.Open(dir + "/push.lock")
 	succeed(t, err)
 	succeed(t, syscall.Flock(int(lock.Fd()), syscall.LOCK_EX))
