@@ -281,7 +281,8 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 	s.lab(t, "kill", old)
 	labHosts = without(labHosts, old)
 	s.checkWrites(t, true)
-	url := strings.Replace(s.ferryman(t, labHosts[0], "app create late 2>/dev/null"), "orders-ca.pem", s.caFile, 1)
+	const create = "app create late 2>/tmp/messages || { status=$?; cat /tmp/messages; exit $status; }"
+	url := strings.Replace(s.ferryman(t, labHosts[0], create), "orders-ca.pem", s.caFile, 1)
 	harness.Slow.Until(t, "a new application is admitted while a host is down", func() error {
 		return s.exec(t.Context(), url, "select")
 	})

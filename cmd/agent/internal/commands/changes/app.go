@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -69,6 +70,11 @@ It is safe to repeat, for example with another --network, but prints the passwor
 func (a *appCreator) create() error {
 	if err := a.openEngine(); err != nil {
 		return err
+	}
+	// After a failover, clients can commit a moment before the leader observes that.
+	canCommit := func(r model.Report) (bool, error) { return r.AssessWrites().CanCommit(), nil }
+	if r, err := a.Await(a.cmd, a.client, 5*time.Second, canCommit); err == nil {
+		a.before = r
 	}
 	primary, err := clients.Primary(a.before)
 	if err != nil {
