@@ -55,7 +55,7 @@ func (r *reviewer) reviewTLS() {
 			"the databases also accept plaintext")
 	} else if len(unverified) > 0 {
 		if policy.Managed {
-			remedy += "; a replica whose replay lags keeps its connection until `ferryman restart NODE`"
+			remedy += "; a lagging replica verifies once it has caught up, and a delayed one after `ferryman restart NODE`"
 		}
 		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
 	}
