@@ -93,7 +93,7 @@ func (f failover) outgrewAnswer(n upgrade.Node) bool {
 	asked := f.c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
 	in, live := f.c.LiveInstance(n)
 	if !live || n.ID() == f.From || !asked.AnyDone() || len(asked) >= facts.MaxAttempts ||
-		!n.View.Contact.After(asked.LastDone().Outcome.Ended) {
+		!f.c.Steps.ReportedSince(asked.LastDone()) {
 		return false
 	}
 	return !slices.ContainsFunc(f.c.State.Survey(), func(answer model.Held) bool {

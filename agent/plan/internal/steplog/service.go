@@ -47,6 +47,14 @@ func (l Log) RestartedSince(st *model.Step) bool {
 	return st != nil && (l.StartID(st.Node, st.Service) > st.ID || l.compareWithStart(st) < 0)
 }
 
+// ReportedSince reports whether the node of the closed step st has sent its status since st ended.
+// That includes the status that carried the outcome, which arrived before the outcome was recorded.
+func (l Log) ReportedSince(st *model.Step) bool {
+	view := l.nodes[st.Node]
+	return view.Contact.After(st.Outcome.Ended) ||
+		slices.ContainsFunc(view.Status.Outcomes, func(o model.Outcome) bool { return o.Step == st.ID })
+}
+
 // compareWithStart returns -1 if st ended before the running process of its service started, +1 if
 // it ended afterwards, and 0 if that is unknown. It uses only times from the node's own report,
 // because those in the history are by a leader's clock.
@@ -126,10 +134,10 @@ func (l Log) LastUpdate(node model.NodeID, service string) uint64 {
 }
 
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and no
-// start has finished since. Starts that failed after retriedSince do not count.
+// start has finished since. Starts that were cancelled, or failed after retriedSince, do not count.
 func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
 	last := l.newest(func(st *model.Step) bool {
-		retried := Failed(st) && st.Outcome.Ended.After(retriedSince)
+		retried := isCancelled(st) || Failed(st) && st.Outcome.Ended.After(retriedSince)
 		stopsOrStarts := st.Op == model.OpStart && !retried || st.Op == model.OpStop || st.Op == model.OpShutdown ||
 			st.Op == model.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
@@ -158,8 +166,7 @@ func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 // clones into a running server. A cancelled start explains it too.
 func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.Time) bool {
 	stops := func(st *model.Step) bool {
-		cancelled := !st.Open() && st.Outcome.Status == model.StatusCancelled
-		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpStart && cancelled ||
+		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpStart && isCancelled(st) ||
 			st.Op == model.OpRestoreActivate || replacesData(st) && svc.Traits.FenceStops
 	}
 	last := l.newest(func(st *model.Step) bool {
@@ -167,6 +174,10 @@ func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.T
 		return st.Node == node && st.Service == svc.Slot && (ran || stops(st))
 	})
 	return last != nil && stops(last) || l.StoppedOnPurpose(node, svc, now)
+}
+
+func isCancelled(st *model.Step) bool {
+	return !st.Open() && st.Outcome.Status == model.StatusCancelled
 }
 
 func replacesData(st *model.Step) bool {
