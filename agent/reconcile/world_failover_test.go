@@ -167,7 +167,10 @@ func (w *world) checkFailoverLoss(before model.State) {
 	w.counts["failovers"]++
 	w.counts["writes lost"] += len(lost)
 	w.log("%s replaces %s without %d acknowledged writes", to.name, from.name, len(lost))
-	if !consent && w.disks && (!to.alive || !to.db.running) {
+	regressedUnseen := to.db.visibleSince.IsZero() && slices.ContainsFunc(before.Survey(), func(h model.Held) bool {
+		return h.Node == to.id && h.Position > uint64(len(to.db.log))
+	})
+	if !consent && w.disks && (!to.alive || !to.db.running || regressedUnseen) {
 		return // the chosen node has since failed; checkWritable checks the next primary
 	}
 	restored := before.Restore.Open() && w.state.Restore.Phase != before.Restore.Phase
