@@ -177,6 +177,19 @@ func TestReplacedCertificateMayBeDeleted(t *testing.T) {
 	}
 }
 
+func TestDryRunChecksTheCertificateThatReplacesAManagedOne(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	n.certify()
+	own := expiredCertificate(t)
+	for file, blocked := range map[string]bool{own: false, own + ".missing": true} {
+		args := model.Args{DryRun: true, Parameters: map[string]string{"ssl": "on", "ssl_cert_file": file, "ssl_key_file": own}}
+		if got := n.must(model.OpPreflight, args).Blockers; (len(got) > 0) != blocked {
+			t.Errorf("%s: got the blockers %q, want any: %t", file, got, blocked)
+		}
+	}
+}
+
 func TestLaggingReplicaKeepsItsConnection(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

@@ -104,16 +104,23 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err erro
 	return true, nil
 }
 
+// replacesCertificate reports whether the parameters name a certificate or turn TLS off.
+func replacesCertificate(parameters map[string]string) bool {
+	for name, value := range parameters {
+		name = strings.ToLower(name)
+		if name == "ssl_cert_file" || name == "ssl_key_file" || name == "ssl" && !conf.IsTrue(value) {
+			return true
+		}
+	}
+	return false
+}
+
 // certificateSettings returns the settings for a certificate that Ferryman has issued, if any, and
 // a comment that changes with it. Without database.tls.managed, the certificate stays until the
 // parameters replace it, because clients may verify it.
 func (m *Manager) certificateSettings(parameters map[string]string) (all []conf.Setting, comment string) {
-	for name, value := range parameters {
-		name = strings.ToLower(name)
-		replaces := name == "ssl_cert_file" || name == "ssl_key_file" || name == "ssl" && !conf.IsTrue(value)
-		if replaces && m.dialer.ManagedTLS() == nil {
-			return nil, ""
-		}
+	if replacesCertificate(parameters) && m.dialer.ManagedTLS() == nil {
+		return nil, ""
 	}
 	certificate, path := dbca.ReadServer(m.cfg.Dir), dbca.ServerFile(m.cfg.Dir)
 	if certificate == nil {

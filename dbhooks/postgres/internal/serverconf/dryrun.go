@@ -52,7 +52,11 @@ func (m *Manager) NewTrialOf(program string, parameters map[string]string) (*Tri
 	}
 	t := &Trial{program, dir, data, data}
 	altered, _ := os.ReadFile(filepath.Join(data, conf.AutoName))
-	if errors.Join(t.write(conf.GeneratedName, m.Render(st, data, parameters, nil)),
+	tls, _ := m.certificateSettings(parameters)
+	if current, _ := m.data.Parameters(); replacesCertificate(parameters) && !maps.Equal(parameters, current) {
+		tls = nil // a desired state with these parameters also turns database.tls.managed off
+	}
+	if errors.Join(t.write(conf.GeneratedName, conf.Append(nil, m.generatedSettings(st, data, parameters, tls)...)),
 		t.write(conf.AutoName, conf.Without(altered, m.managedNames(st, parameters)))) != nil {
 		t.Close()
 		return nil, nil
