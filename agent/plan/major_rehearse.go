@@ -135,7 +135,8 @@ func (m major) awaitApproval(p *proposal) {
 			"about %s%s; run `ferryman rollout continue` to upgrade, or `ferryman rollout abort` to cancel",
 			m.To.Target.Version, m.Downtime(), risks)
 	case m.Reserve != "" && reserve == "" && gate.Open() && obstacle == "":
-		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
+		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more; "+
+			"add or repair a replica before the next attempt")
 	case m.awaitsBackup(backups):
 		var failure string
 		if reason := cmp.Or(backups.Prepare.Error, backups.Create.Error); reason != "" {
