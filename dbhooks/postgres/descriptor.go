@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/preflight"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/internal/engines/engine"
@@ -42,6 +43,7 @@ func Descriptor() engine.Descriptor {
 		ParameterWarnings: serverconf.ParameterWarnings,
 
 		Installed:         findInstalled,
+		MoveAside:         datadir.MoveAside,
 		SizeFor:           sizeFor,
 		FixedMemory:       fixedMemory,
 		FixedDisk:         fixedDisk,

@@ -110,21 +110,13 @@ func (s packagedServer) psql(ctx context.Context, run engine.Runner, sql string)
 
 func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.Content, error) {
 	data := filepath.Join(s.root, s.data)
-	c := engine.Content{Admit: func(a engine.Admission) []engine.Change { return s.admit(run, a) }}
+	c := engine.Content{}
+	c.Admit = func(a engine.Admission) []engine.Change { return s.admit(run, a, c.Paths != nil && !c.OnVolumes) }
 	if has, err := control.HasData(data); err != nil || !has {
 		return c, err
 	}
 	c.Kind, c.Paths = engine.PrimaryData, []string{s.data}
-	if parent := filepath.Dir(s.data); s.hasSeparateData() {
-		if _, err := run(ctx, "", "test", "-w", parent); err != nil {
-			c.Unmovable = "user postgres cannot write to " + parent
-		}
-	}
-	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
-		if fsutil.IsLink(dir) || fsutil.IsMount(dir) {
-			c.Unmovable = dir + " is a link or a mount point"
-		}
-	}
+	c.OnVolumes = s.isOnVolumes(ctx, run)
 	if fsutil.HasAny(data, control.StandbySignal) {
 		c.Kind = engine.ReplicaData
 		return c, nil
@@ -161,6 +153,22 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 	return c, nil
 }
 
+// isOnVolumes reports whether renaming the data directory would fail, or would change the disks
+// that the next database uses.
+func (s packagedServer) isOnVolumes(ctx context.Context, run engine.Runner) bool {
+	data := filepath.Join(s.root, s.data)
+	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
+		if fsutil.IsLink(dir) || fsutil.IsMount(dir) {
+			return true
+		}
+	}
+	if !s.hasSeparateData() {
+		return false
+	}
+	_, err := run(ctx, "", "test", "-w", filepath.Dir(s.data))
+	return err != nil
+}
+
 // earlierPassword returns the password that the standbys kept when Ferryman last stopped managing
 // the server, if the agents' role still has it. A new password would lock those standbys out.
 func (s packagedServer) earlierPassword(ctx context.Context, run engine.Runner) (*string, error) {
@@ -188,7 +196,9 @@ func (s packagedServer) storedPassword(ctx context.Context, run engine.Runner, r
 // appendMissing appends the lines of its standard input that the file $1 lacks.
 const appendMissing = `while IFS= read -r line; do grep -qxF -e "$line" "$1" || printf '\n%s\n' "$line" >>"$1" || exit; done`
 
-func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []engine.Change) {
+// admit returns the changes that let the agents log in. renamed says that the data directory is
+// moved aside as a whole, unless the server keeps running.
+func (s packagedServer) admit(run engine.Runner, a engine.Admission, renamed bool) (changes []engine.Change) {
 	if a.Password != "" {
 		changes = append(changes, engine.Change{
 			Description: "create the superuser " + a.Username + " for the agents, unless it exists",
@@ -206,7 +216,7 @@ func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []
 	}
 	// Ferryman writes the rules of a new data directory itself.
 	inData := strings.HasPrefix(s.hba, s.data+"/")
-	if _, err := os.Stat(filepath.Join(s.root, s.hba)); err != nil || inData && !a.Running {
+	if _, err := os.Stat(filepath.Join(s.root, s.hba)); err != nil || inData && renamed && !a.Running {
 		return changes
 	}
 	var rules []string

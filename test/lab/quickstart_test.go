@@ -95,6 +95,34 @@ func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
 	}
 }
 
+func TestQuickStartKeepsVolumes(t *testing.T) {
+	s := newPostgresCluster(t)
+	create := quickStartPage(t, "Create a cluster")
+	s.installPackages(t, create[0])
+	s.mustSQL(t, "n3", "create table other as select 4711 n")
+	const data = "/var/lib/postgresql/15/main"
+	for host, layout := range map[string]string{
+		"n1": "mv $data /srv/old; disk $data; cp -a /srv/old/. $data; mv $data/pg_wal /srv/wal; ln -s /srv/wal $data/pg_wal",
+		"n2": "disk /srv/disk; mv $data /srv/disk/main; ln -s /srv/disk/main $data",
+		"n3": "mv $data/pg_wal /srv/old; disk $data/pg_wal; cp -a /srv/old/. $data/pg_wal",
+	} {
+		s.runBlock(t, host, "data="+data+`
+disk() { mkdir $1; mount -t tmpfs -o mode=755 disk $1; mkdir -m 700 $1/lost+found; }
+systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-main")
+	}
+	s.quickStart(t, create[1], func(string) string { return "ferryman quickstart --join n1 --replace-data" })
+	s.mustSQL(t, "n1", "create table kept as select generate_series(1, 100) n")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "100")
+	s.run(t, "n1", "ls /srv/wal/0000* "+data+"/pgsql_tmp.ferryman/*.before-ferryman-*/global/pg_control")
+	s.run(t, "n2", "test -f /srv/disk/main/postmaster.pid")
+
+	// The database that was moved aside still opens.
+	if out := s.run(t, "n3", "cd "+data+".before-ferryman-* && touch postgresql.conf && echo 'table other' | "+
+		"runuser -u postgres -- /usr/lib/postgresql/15/bin/postgres --single -D . postgres"); !strings.Contains(out, "4711") {
+		t.Errorf("the old database lacks its row:\n%s", out)
+	}
+}
+
 func TestQuickStartAdoptsRedis(t *testing.T) {
 	s := newLabCluster(t)
 	s.installPackages(t, redisGuide(t, "New cluster")[0])

@@ -82,6 +82,9 @@ type Descriptor struct {
 	// Installed finds the services that the host's packages provide. root is the host's root
 	// directory, or "" for this host.
 	Installed func(root string) []Installation
+	// MoveAside renames the files of the stopped database in dir to a directory on each of its
+	// volumes, and returns those directories. Their names end in suffix. See Content.OnVolumes.
+	MoveAside func(dir, suffix string) ([]string, error)
 	// SizeFor returns the parameters for a new cluster whose hosts each give the database this much
 	// memory and disk space.
 	SizeFor func(memory, disk model.Bytes, nodes int) map[string]string

@@ -45,7 +45,10 @@ type Content struct {
 	Kind ContentKind
 	// Paths must be moved away, if they exist, for the node to begin without data.
 	Paths []string
-	// Unmovable is why Paths cannot simply be renamed, or "".
+	// OnVolumes is set if the only path must stay, as a mount point must. Descriptor.MoveAside
+	// then empties it.
+	OnVolumes bool
+	// Unmovable is why moving Paths would not preserve the data, or "".
 	Unmovable string
 	// Unadoptable is why the running server cannot be adopted as the first primary, or "".
 	Unadoptable string

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/model"
 )
@@ -23,6 +24,34 @@ const (
 
 // NewSuffix returns prefix followed by the current time, as the suffix of spare directories.
 func NewSuffix(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
+
+// MoveAside empties the volumes of a stopped database that Ferryman does not manage yet, and
+// returns the spare directories that now hold it. If the move fails, it is undone.
+func MoveAside(data, suffix string) (dirs []string, err error) {
+	if data, err = filepath.EvalSymlinks(data); err != nil {
+		return nil, err
+	}
+	if p, err := postmaster.Find(data); err != nil {
+		return nil, err
+	} else if p != nil {
+		return nil, fmt.Errorf("a server is running in %s; stop it", data)
+	}
+	volumes, err := VolumesOf(data)
+	if err != nil {
+		return nil, err
+	}
+	spare := volumes.Spare(suffix)
+	for _, v := range spare {
+		if err := os.MkdirAll(v.Dir, 0o700); err != nil {
+			return nil, err
+		}
+		dirs = append(dirs, v.Dir)
+	}
+	if err := volumes.MoveTo(spare); err != nil {
+		return nil, errors.Join(err, spare.MoveTo(volumes))
+	}
+	return dirs, nil
+}
 
 // volumesName is the file that lists every volume that has had spare directories. The list is
 // needed to find those directories once the data directory no longer links to the volume.

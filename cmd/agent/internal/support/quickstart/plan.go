@@ -108,6 +108,14 @@ func (p *planner) run(user, stdin string, argv ...string) func(context.Context) 
 	}
 }
 
+func (p *planner) runAndPrint(user string, argv ...string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		out, err := p.Host.Run(ctx, user, "", argv...)
+		fmt.Fprint(p.Out, out)
+		return err
+	}
+}
+
 func (p *planner) write(path string, content []byte, owner string) func(context.Context) error {
 	return func(context.Context) error { return p.Host.Write(path, content, owner) }
 }
@@ -390,6 +398,21 @@ func (p *planner) allowPackage() error {
 // moveAside renames those of its arguments that exist. The suffix is $0.
 const moveAside = `for path; do [ ! -e "$path" ] || mv -T -- "$path" "$path$0" || exit; done`
 
+func (p *planner) moveDatabaseAside() {
+	what, paths := "unused database", p.Content.Paths
+	if p.Content.Kind != engine.UnusedDatabase {
+		what = "DATA"
+	}
+	suffix := time.Now().UTC().Format(".before-ferryman-20060102T150405Z")
+	if p.Content.OnVolumes {
+		p.add(p.runAndPrint(p.User(), p.Program, "move-aside", p.Engine.Name, paths[0], suffix),
+			"move its %s out of %s, to a directory on the same volume that ends in %s", what, paths[0], suffix)
+		return
+	}
+	p.add(p.run(p.User(), "", append([]string{"sh", "-c", moveAside, suffix}, paths...)...),
+		"move its %s aside, to %s%s", what, paths[0], suffix)
+}
+
 func (p *planner) prepareDatabase() error {
 	if len(p.Services) == 0 || p.Services[0].Examine == nil {
 		return nil
@@ -400,13 +423,8 @@ func (p *planner) prepareDatabase() error {
 	} else if p.Content.Kind == engine.ReplicaData {
 		p.add(nothing, "make the replica in %s follow THIS cluster, whichever server it follows now", in.Unit)
 	}
-	if kind, suffix := p.Content.Kind, time.Now().UTC().Format(".before-ferryman-20060102T150405Z"); !p.keepsData() && kind != engine.NoDatabase {
-		what := "unused database"
-		if kind != engine.UnusedDatabase {
-			what = "DATA"
-		}
-		p.add(p.run(in.User, "", append([]string{"sh", "-c", moveAside, suffix}, p.Content.Paths...)...),
-			"move its %s aside, to %s%s", what, p.Content.Paths[0], suffix)
+	if !p.keepsData() && p.Content.Kind != engine.NoDatabase {
+		p.moveDatabaseAside()
 	}
 	if p.Content.Admit == nil {
 		return nil
@@ -431,11 +449,8 @@ func (p *planner) startAgent() error {
 	own := func(args ...string) []string {
 		return slices.Concat([]string{p.Program}, args, []string{"--config", p.ConfigPath})
 	}
-	p.add(func(ctx context.Context) error {
-		out, err := p.Host.Run(ctx, "", "", own("setup")...)
-		fmt.Fprint(p.Out, out) // it lists the database's settings that Ferryman overrides
-		return err
-	}, "run `ferryman setup`, which configures the units")
+	// Setup lists the database's settings that Ferryman overrides.
+	p.add(p.runAndPrint("", own("setup")...), "run `ferryman setup`, which configures the units")
 	if p.Invitation == nil {
 		p.add(p.run(p.User(), "", own("init", p.Cluster)...), "run `ferryman init %s` as user %s", p.Cluster, p.User())
 	} else {
