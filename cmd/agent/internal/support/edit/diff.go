@@ -38,6 +38,7 @@ func (c Change) String() string {
 
 // Diff returns the settings that differ between old and next, sorted by path.
 func Diff(old, next model.Document) ([]Change, error) {
+	old.Database.Access, next.Database.Access = trimCommonSuffix(old.Database.Access, next.Database.Access)
 	var settings [2]map[string]any
 	for i, doc := range []model.Document{old, next} {
 		raw, err := json.Marshal(doc)
@@ -62,6 +63,14 @@ func Diff(old, next model.Document) ([]Change, error) {
 		}
 	}
 	return changes, nil
+}
+
+// trimCommonSuffix removes the entries that an insertion or a removal before them only renumbers.
+func trimCommonSuffix(a, b []string) (_, _ []string) {
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return a, b
 }
 
 var listIndex = regexp.MustCompile(`\[\d+\]`)

@@ -54,3 +54,14 @@ func TestDiffKeepsTheOrderOfAList(t *testing.T) {
 		t.Errorf("got %q, %v; want %q", got, err, letters)
 	}
 }
+
+func TestDiffOmitsRulesThatOnlyShift(t *testing.T) {
+	rules := func(letters string) model.Document {
+		return model.Document{Database: model.Database{Access: strings.Split(letters, "")}}
+	}
+	for next, want := range map[string]string{"xabc": "+ database.access[0]: x", "ac": "- database.access[1]: b"} {
+		if got, err := Diff(rules("abc"), rules(next)); err != nil || len(got) != 1 || got[0].String() != want {
+			t.Errorf("abc to %s: got %v, %v; want %s", next, got, err, want)
+		}
+	}
+}
