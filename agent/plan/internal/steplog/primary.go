@@ -204,6 +204,22 @@ func (l Log) PromotionMayExplain(history string) bool {
 	return len(promotions) > 0 && !promotions.Last().Outcome.Done()
 }
 
+// UnreportedPromotionPoint returns the lowest position at which the node of the promotion last may
+// have begun to accept writes. Any of its consecutive attempts without a result may have succeeded.
+func (l Log) UnreportedPromotionPoint(last *model.Step) uint64 {
+	point := last.Args.Position
+	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
+		switch st := &l.state.Ledger[i]; {
+		case st.Op != model.OpPromote:
+		case st.Node != last.Node || st.Outcome.Done():
+			return point
+		case st.Args.History != "": // otherwise the step records no position
+			point = min(point, st.Args.Position)
+		}
+	}
+	return point
+}
+
 // LastPromotion returns the newest promotion of any node, or nil.
 func (l Log) LastPromotion() *model.Step {
 	return l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote })

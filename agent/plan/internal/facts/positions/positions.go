@@ -42,7 +42,8 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 		promoted, _ := c.Node(last.Node)
 		svc := c.ServiceOn(promoted)
 		// An engine that does not keep its history on disk invents one at every start.
-		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || in.Position > last.Args.Position)
+		wrote := in.Position > c.Steps.UnreportedPromotionPoint(last)
+		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote)
 	}
 	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
