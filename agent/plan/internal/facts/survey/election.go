@@ -123,7 +123,9 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 		return o.Position > h.Position && (o.Rank > 0 || h.Node == last.Node && o.History != h.History)
 	})
 	onlyOne := !slices.ContainsFunc(e.Answers, func(o model.Held) bool {
-		return o.History != "" && o.History != h.History && (e.c.State.Order(o.History) == 0 || o.Node == last.Node)
+		// A promoted node that is behind may have lost its new history in a crash.
+		neverPromoted := o.Node == last.Node && o.Position >= h.Position
+		return o.History != "" && o.History != h.History && (e.c.State.Order(o.History) == 0 || neverPromoted)
 	})
 	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		n, _ := e.c.Node(o.Node)
