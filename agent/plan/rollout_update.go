@@ -227,6 +227,11 @@ func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 	svc, _ := n.View.Status.Service(st.Service)
 	switch last, backoff := attempts.Last(), crashBackoff(c, n, svc); {
 	case st.Op == model.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && backoff != nil:
+		// Earlier updates of the node count, because each may give way before the deadline.
+		starts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.r.FirstStep)
+		if u.r.Status == model.PartReverting && len(starts) > 0 && u.r.StalledSince(starts[0].Since) {
+			failPart(c, p, u.r, n.Name()+" also keeps crashing with "+describe(u.Goal.Target))
+		}
 		p.add(backoff)
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != model.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
