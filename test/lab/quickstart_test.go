@@ -104,7 +104,8 @@ func TestQuickStartKeepsVolumes(t *testing.T) {
 	for host, layout := range map[string]string{
 		"n1": "mv $data /srv/old; disk $data; cp -a /srv/old/. $data; mv $data/pg_wal /srv/wal; ln -s /srv/wal $data/pg_wal",
 		"n2": "disk /srv/disk; mv $data /srv/disk/main; ln -s /srv/disk/main $data",
-		"n3": "mv $data/pg_wal /srv/old; disk $data/pg_wal; cp -a /srv/old/. $data/pg_wal",
+		// The lab's overlay file system cannot rename the image's directories, so all are copied.
+		"n3": "mv $data /srv/old; mkdir $data; disk $data/pg_wal; cp -a /srv/old/. $data",
 	} {
 		s.runBlock(t, host, "data="+data+`
 disk() { mkdir $1; mount -t tmpfs -o mode=755 disk $1; mkdir -m 700 $1/lost+found; }
