@@ -124,7 +124,7 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	})
 	onlyOne := !slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		// A promoted node that is behind may have lost its new history in a crash.
-		neverPromoted := o.Node == last.Node && o.Position >= h.Position
+		neverPromoted := o.Node == last.Node && (o.Position >= h.Position || !e.c.Steps.RestartedSince(last))
 		return o.History != "" && o.History != h.History && (e.c.State.Order(o.History) == 0 || neverPromoted)
 	})
 	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
