@@ -76,6 +76,7 @@ func (e *Engine) configure(ctx context.Context, args model.Args) (model.Result, 
 	// pg_file_settings shows an error for each setting that needs a restart. A server started
 	// outside Ferryman reads another file, so compare the running values too.
 	err = c.Query(ctx, "select to_json(exists(select from pg_file_settings where error is not null"+
+		" and coalesce(lower(name), '') not in "+session.Respelled+
 		" and setting is distinct from "+session.Literal(conf.InterlockValue)+"))", &result.RestartNeeded)
 	result.RestartNeeded = result.RestartNeeded || e.settings.CheckRunning(ctx, c, args.Parameters) != nil
 	return result, err

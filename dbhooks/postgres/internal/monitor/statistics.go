@@ -63,7 +63,8 @@ select json_build_object(
 	'restart', (select json_agg(json_build_object('name', name, 'old', current_setting(name),
 			'new', coalesce((select f.setting from pg_file_settings f where f.name = s.name ` +
 	`order by f.seqno desc limit 1), reset_val)) order by name)
-		from pg_settings s where pending_restart and (pg_is_in_recovery() or name !~ '^recovery_target')))`
+		from pg_settings s where pending_restart and (pg_is_in_recovery() or name !~ '^recovery_target')
+			and name not in ` + session.Respelled + `))`
 
 // Detail returns the details for operators that can be derived without another query.
 func Detail(in session.Info, data string) *model.Detail {

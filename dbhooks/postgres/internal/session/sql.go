@@ -26,6 +26,12 @@ const CommitWaits = `(case when current_setting('synchronous_commit') not in ('o
 	else not exists (select from pg_file_settings
 		where lower(name) = 'synchronous_commit' and applied and lower(setting) in ` + NoWait + `) end)`
 
+// Respelled is an SQL list of the paths that the configuration files spell with redundant slashes.
+// The server removes those at its start, and then reports a pending restart after every reload.
+const Respelled = `(select lower(name) from pg_file_settings
+	where lower(name) in ('data_directory', 'hba_file', 'ident_file') and error is not null
+	and rtrim(regexp_replace(setting, '/+([.]/+)*', '/', 'g'), '/') = current_setting(name, true))`
+
 // NoWait lists the values of synchronous_commit that do not wait for standbys.
 const NoWait = `('off', 'local', 'false', 'no', '0')`
 
