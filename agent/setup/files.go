@@ -171,7 +171,8 @@ func databaseDropIn(i config.Instance, configPath string, db *database, several 
 	line("[Unit]")
 	line("# Ferryman limits the restart rate itself.")
 	line("StartLimitIntervalSec=0")
-	for _, dir := range db.layout.Volumes { // a missing disk must not look like an empty one
+	// A missing disk must not look like an empty one.
+	for _, dir := range slices.Concat(db.layout.Volumes, db.layout.RequiredMounts) {
 		line("RequiresMountsFor=%s", escapeListed(dir))
 	}
 	if db.enabled {

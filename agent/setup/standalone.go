@@ -57,6 +57,9 @@ func (s standalone) dropIn(backupDirs []string) string {
 	for _, dir := range dirs {
 		line("RequiresMountsFor=%s", escapeListed(dir))
 	}
+	for _, dir := range s.layout.RequiredMounts {
+		line("RequiresMountsFor=%s", escapeListed(s.relocate(dir)))
+	}
 	line("[Service]")
 	b.WriteString(writable(slices.Concat(dirs, backupDirs)))
 	for _, variable := range s.layout.Environment {

@@ -13,6 +13,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/internal/engines/engine"
 )
 
@@ -43,6 +44,9 @@ func unitLayout(s engine.Service, unit engine.Unit) (engine.Layout, error) {
 	}
 	data = filepath.Clean(data)
 	layout.NestedMounts = []string{filepath.Join(data, "pg_wal")}
+	if datadir.NeedsWALMount(filepath.Join(unit.Root, data)) {
+		layout.RequiredMounts = layout.NestedMounts
+	}
 	layout.Volumes = append([]string{data}, configuredTablespaces(s)...)
 	for _, dir := range symlinkTargets(unit.Root, data) {
 		if !slices.Contains(layout.Volumes, dir) {

@@ -20,6 +20,7 @@ import (
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/engines/engine"
@@ -110,13 +111,14 @@ func (s packagedServer) psql(ctx context.Context, run engine.Runner, sql string)
 
 func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.Content, error) {
 	data := filepath.Join(s.root, s.data)
-	c := engine.Content{}
-	c.Admit = func(a engine.Admission) []engine.Change { return s.admit(run, a, c.Paths != nil && !c.OnVolumes) }
+	c := engine.Content{Admit: func(a engine.Admission) []engine.Change { return s.admit(run, a) }}
 	if has, err := control.HasData(data); err != nil || !has {
-		return c, err
+		return c, cmp.Or(err, s.checkOwner(ctx, run))
 	}
 	c.Kind, c.Paths = engine.PrimaryData, []string{s.data}
-	c.OnVolumes = s.isOnVolumes(ctx, run)
+	if c.OnVolumes = s.isOnVolumes(ctx, run); c.OnVolumes {
+		c.Unmovable = datadir.WhyUnmovable(data)
+	}
 	if fsutil.HasAny(data, control.StandbySignal) {
 		c.Kind = engine.ReplicaData
 		return c, nil
@@ -151,6 +153,21 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 		return c, err
 	}
 	return c, nil
+}
+
+// checkOwner fails if a new disk still belongs to root. Setup cannot change that, because the
+// database's user can edit the file that names the directory.
+func (s packagedServer) checkOwner(ctx context.Context, run engine.Runner) error {
+	for _, dir := range []string{s.data, filepath.Join(s.data, "pg_wal")} {
+		if !fsutil.Exists(filepath.Join(s.root, dir)) {
+			continue
+		}
+		if _, err := run(ctx, "", "test", "-w", dir); err != nil {
+			return fmt.Errorf("user postgres cannot write to %s; mount its disk if that is missing, run "+
+				"`chown postgres: %[1]s`, and run the command again", dir)
+		}
+	}
+	return nil
 }
 
 // isOnVolumes reports whether renaming the data directory would fail, or would change the disks
@@ -196,9 +213,7 @@ func (s packagedServer) storedPassword(ctx context.Context, run engine.Runner, r
 // appendMissing appends the lines of its standard input that the file $1 lacks.
 const appendMissing = `while IFS= read -r line; do grep -qxF -e "$line" "$1" || printf '\n%s\n' "$line" >>"$1" || exit; done`
 
-// admit returns the changes that let the agents log in. renamed says that the data directory is
-// moved aside as a whole, unless the server keeps running.
-func (s packagedServer) admit(run engine.Runner, a engine.Admission, renamed bool) (changes []engine.Change) {
+func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []engine.Change) {
 	if a.Password != "" {
 		changes = append(changes, engine.Change{
 			Description: "create the superuser " + a.Username + " for the agents, unless it exists",
@@ -216,7 +231,7 @@ func (s packagedServer) admit(run engine.Runner, a engine.Admission, renamed boo
 	}
 	// Ferryman writes the rules of a new data directory itself.
 	inData := strings.HasPrefix(s.hba, s.data+"/")
-	if _, err := os.Stat(filepath.Join(s.root, s.hba)); err != nil || inData && renamed && !a.Running {
+	if _, err := os.Stat(filepath.Join(s.root, s.hba)); err != nil || inData && !a.Running {
 		return changes
 	}
 	var rules []string

@@ -103,9 +103,11 @@ func TestQuickStartKeepsVolumes(t *testing.T) {
 	const data = "/var/lib/postgresql/15/main"
 	for host, layout := range map[string]string{
 		"n1": "mv $data /srv/old; disk $data; cp -a /srv/old/. $data; mv $data/pg_wal /srv/wal; ln -s /srv/wal $data/pg_wal",
-		"n2": "disk /srv/disk; mv $data /srv/disk/main; ln -s /srv/disk/main $data",
+		"n2": "disk /srv/disk; mv $data /srv/disk/main; ln -s /srv/disk/main $data; " +
+			"pg_conftool 15 main set data_directory $data/",
 		// The lab's overlay file system cannot rename the image's directories, so all are copied.
-		"n3": "mv $data /srv/old; mkdir $data; disk $data/pg_wal; cp -a /srv/old/. $data",
+		"n3": "mv $data /srv/old; install -d -o postgres $data/pg_wal /srv/wal; " +
+			"echo /srv/wal $data/pg_wal none bind >>/etc/fstab; mount $data/pg_wal; cp -a /srv/old/. $data",
 	} {
 		s.runBlock(t, host, "data="+data+`
 disk() { mkdir $1; mount -t tmpfs -o mode=755 disk $1; mkdir -m 700 $1/lost+found; }
@@ -122,6 +124,24 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 		"runuser -u postgres -- /usr/lib/postgresql/15/bin/postgres --single -D . postgres"); !strings.Contains(out, "4711") {
 		t.Errorf("the old database lacks its row:\n%s", out)
 	}
+
+	// The trailing slash in n2's data_directory is no reason for a restart.
+	const startTime = "select pg_postmaster_start_time()"
+	started := s.mustSQL(t, "n2", startTime)
+	s.runBlock(t, "n1", quickRollouts+" database.parameters.work_mem=5MB --wait")
+	if status := s.ferryman(t, "n1", "status"); s.mustSQL(t, "n2", startTime) != started || strings.Contains(status, "restart pending") {
+		t.Errorf("n2 was restarted, or is to be:\n%s", status)
+	}
+
+	// A node whose WAL disk is missing keeps its data.
+	const mount = "$(systemd-escape -p --suffix=mount " + data + "/pg_wal)"
+	s.runBlock(t, "n3", "systemctl stop ferryman postgresql@15-main "+mount+
+		"; sed -i 's/none bind$/missingfs defaults/' /etc/fstab; systemctl daemon-reload; systemctl start ferryman")
+	s.awaitOutput(t, "n3", "status", "pg_wal is not mounted")
+	s.runBlock(t, "n3", "sed -i 's/missingfs defaults$/none bind/' /etc/fstab; systemctl daemon-reload; systemctl start "+mount)
+	s.mustSQL(t, "n1", "insert into kept values (101)")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "101")
+	s.run(t, "n3", "! ls -d "+data+".set-aside-*")
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {

@@ -168,6 +168,8 @@ type Layout struct {
 	Volumes []string
 	// NestedMounts are directories inside Volumes that may be mount points of their own.
 	NestedMounts []string
+	// RequiredMounts are those of them without which the server must not start.
+	RequiredMounts []string
 	// ConfigDirs hold configuration files that the agent rewrites.
 	ConfigDirs []string
 	// BackupToolDirs is set if the agent runs backup tools, and lists their working directories.

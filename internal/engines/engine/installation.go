@@ -48,7 +48,7 @@ type Content struct {
 	// OnVolumes is set if the only path must stay, as a mount point must. Descriptor.MoveAside
 	// then empties it.
 	OnVolumes bool
-	// Unmovable is why moving Paths would not preserve the data, or "".
+	// Unmovable is why the database cannot be moved aside, or "".
 	Unmovable string
 	// Unadoptable is why the running server cannot be adopted as the first primary, or "".
 	Unadoptable string

@@ -48,9 +48,28 @@ func MoveAside(data, suffix string) (dirs []string, err error) {
 		dirs = append(dirs, v.Dir)
 	}
 	if err := volumes.MoveTo(spare); err != nil {
-		return nil, errors.Join(err, spare.MoveTo(volumes))
+		if failed := spare.MoveTo(volumes); failed != nil {
+			err = fmt.Errorf("%w; some files remain in %s: %w", err, strings.Join(dirs, " and "), failed)
+		}
+		return nil, err
 	}
-	return dirs, nil
+	// The next database must get the cluster's settings and access rules, not these.
+	return dirs, moveEntries(data, spare.Data(), func(name string) bool { return slices.Contains(InitdbFiles, name) })
+}
+
+// WhyUnmovable returns why MoveAside could not make room for a new database in data, or "".
+func WhyUnmovable(data string) string {
+	if !HasVersionFile(data) {
+		return "PG_VERSION is missing, as after an interrupted move to a directory named *.before-ferryman-*"
+	}
+	data, _ = filepath.EvalSymlinks(data) // MoveAside reports these errors
+	volumes, _ := VolumesOf(data)
+	for _, v := range volumes {
+		if v.OID() != "" && strings.HasPrefix(v.Dir, data+"/") {
+			return "the tablespace " + v.Dir + " is inside its data directory"
+		}
+	}
+	return ""
 }
 
 // volumesName is the file that lists every volume that has had spare directories. The list is
@@ -63,8 +82,11 @@ func (d *Dir) UsedVolumes() []string {
 	return strings.FieldsFunc(string(raw), func(r rune) bool { return r == '\n' })
 }
 
-// UseVolumes checks that the volumes are writable, and records them in volumesName.
+// UseVolumes checks that the volumes are mounted and writable, and records them in volumesName.
 func (d *Dir) UseVolumes(vs Volumes) error {
+	if err := vs.CheckMounted(); err != nil {
+		return err
+	}
 	all := d.UsedVolumes()
 	for _, v := range vs {
 		if err := os.MkdirAll(v.Dir, 0o700); err != nil || !fsutil.MayWrite(v.Dir) {
@@ -84,6 +106,9 @@ func (v Volume) describeUnwritable() string {
 	how := "run `sudo ferryman setup` and restart the agent"
 	if v.OID() != "" {
 		how = "add that directory to database.tablespace_dirs, " + how
+	}
+	if belongsToAnotherUser(v.Dir) {
+		how = "mount its disk if that is missing, make the database's user its owner, " + how
 	}
 	return fmt.Sprintf("the agent has no permission to write to %s; %s", v.Dir, how)
 }

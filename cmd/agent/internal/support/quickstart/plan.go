@@ -406,7 +406,7 @@ func (p *planner) moveDatabaseAside() {
 	suffix := time.Now().UTC().Format(".before-ferryman-20060102T150405Z")
 	if p.Content.OnVolumes {
 		p.add(p.runAndPrint(p.User(), p.Program, "move-aside", p.Engine.Name, paths[0], suffix),
-			"move its %s out of %s, to a directory on the same volume that ends in %s", what, paths[0], suffix)
+			"move its %s out of %s and its other volumes, to a directory on each that ends in %s", what, paths[0], suffix)
 		return
 	}
 	p.add(p.run(p.User(), "", append([]string{"sh", "-c", moveAside, suffix}, paths...)...),
