@@ -104,6 +104,8 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 	case m != nil && !m.Fenced.IsZero() && !health.PrimaryHealthy(c): // hooks need m to see the downtime end
 		p.wait("major-upgrade", c.State.Primary.Node, "the major upgrade to %s will begin once the primary accepts "+
 			"writes", r.To.Target.Version)
+	case !c.Rollout(model.PartAgents).Status.Done(): // none could be updated during the upgrade
+		p.wait("major-upgrade", "", "the major upgrade to %s will begin once the agents are updated", r.To.Target.Version)
 	case awaitHosts(c) != nil:
 		p.add(awaitHosts(c))
 	case len(c.Updates()) == 0:

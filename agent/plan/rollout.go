@@ -56,10 +56,9 @@ func runRollout(c *facts.Cluster, p *proposal) {
 
 // yieldsToDatabase reports whether the databases are updated before all agents have been. Agent
 // updates wait for the removal of a dead node or a leaving voter. That needs a working database,
-// and the databases' part may be what repairs it. A major upgrade repairs nothing, and no agent
-// could be updated during it.
+// and the databases' part may be what repairs it.
 func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
-	if r.Part != model.PartAgents || c.AnyUpdating(r.Part) || needsMajor(c, c.Rollout(model.PartDatabase)) {
+	if r.Part != model.PartAgents || c.AnyUpdating(r.Part) {
 		return false
 	}
 	if leavingVoter(c) == nil && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
