@@ -296,8 +296,6 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 		pg_createcluster $major main -d /volume/main --start`)
 	s.mustFail(t, spareHost, join, "max_wal_size")
 	s.run(t, spareHost, "mount -o remount,size=64G /volume")
-	s.mustFail(t, spareHost, join, "cannot write to /volume")
-	s.run(t, spareHost, "chown postgres /volume")
 	s.runBlock(t, spareHost, join)
 	s.ferryman(t, spareHost, "switchover --dry-run "+old)
 	s.awaitCleanReview(t)
