@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"time"
 
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/internal/text/redact"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -56,8 +58,21 @@ func (c controlAPI) Request(ctx context.Context, r model.Request) error {
 			return fmt.Errorf("%s: %w", r.Kind, err)
 		}
 	}
-	return c.n.requestAtLeader(ctx, r)
+	patience := leaderChangeTime
+	if deadline, ok := ctx.Deadline(); ok { // the caller should get the cause, not a timeout
+		patience = min(patience, time.Until(deadline)/2)
+	}
+	for began := time.Now(); ; {
+		err := c.n.requestAtLeader(ctx, r)
+		if !errors.Is(err, model.ErrNotLeader) || time.Since(began) >= patience || !wait.Sleep(ctx, 50*time.Millisecond) {
+			return err
+		}
+	}
 }
+
+// leaderChangeTime is how long a request that no Raft leader has accepted is repeated. Commands
+// such as `ferryman leave` cause a change of leader, which the next command must survive.
+const leaderChangeTime = 3 * time.Second
 
 func (c controlAPI) Local(context.Context) (rpc.LocalReport, error) {
 	status, _ := c.n.board.Refresh()

@@ -10,3 +10,15 @@ import (
 func ConfirmMove(ctx context.Context, backend rpc.Peer) error {
 	return controlAPI{backend.(peerAPI).n}.ConfirmMove(ctx)
 }
+
+// Control returns what answers on the control socket, for an agent without one.
+func Control(backend rpc.Peer) rpc.Control { return controlAPI{backend.(peerAPI).n} }
+
+// TransferLeadership has the Raft leader hand its role to the node with the given ID.
+func TransferLeadership(ctx context.Context, leader rpc.Peer, id string) error {
+	l, err := leader.(peerAPI).n.group.Leadership()
+	if err != nil {
+		return err
+	}
+	return l.Transfer(ctx, id)
+}

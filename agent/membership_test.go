@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"ferryman/agent"
@@ -218,5 +219,25 @@ func TestMemberSwitchesToNewlyAdmittedKey(t *testing.T) {
 		l.until("known by its new key", 5*time.Minute, func(r model.Report) bool {
 			return slices.Contains(r.State.Members[id].Keys, key) && settled(3)(r)
 		})
+	})
+}
+
+func TestRequestOutlastsALeadershipTransfer(t *testing.T) {
+	inLab(t, 1, []string{"n1", "n2", "n3"}, func(t *testing.T, l *lab) {
+		r, leader := l.form()
+		target, asked := l.others(leader)[0], l.others(leader)[1]
+		from, _ := leader.backend()
+		through, _ := asked.backend()
+		target.crash() // it falls behind, so the transfer lasts until its timeout
+		if err := from.Request(t.Context(), model.Request{Kind: model.RequestPause, By: "an operator"}); err != nil {
+			t.Fatal(err)
+		}
+		ended := make(chan error, 1)
+		go func() { ended <- agent.TransferLeadership(t.Context(), from, string(l.id(r, target.name))) }()
+		synctest.Wait()
+		if err := agent.Control(through).Request(t.Context(), model.Request{Kind: model.RequestResume, By: "an operator"}); err != nil {
+			t.Error(err)
+		}
+		<-ended
 	})
 }

@@ -2,10 +2,12 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
 
+	"ferryman/agent/cluster"
 	"ferryman/agent/internal/fencing/leasectl"
 	"ferryman/agent/internal/fencing/resume"
 	"ferryman/agent/internal/members/invitation"
@@ -75,7 +77,11 @@ func (p peerAPI) Request(ctx context.Context, r model.Request) error {
 	if err != nil {
 		return err
 	}
-	return p.n.loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &r})
+	err = p.n.loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &r})
+	if errors.Is(err, cluster.ErrTransferring) { // callers know that ErrNotLeader has had no effect
+		return fmt.Errorf("%w: %w", model.ErrNotLeader, err)
+	}
+	return err
 }
 
 func (p peerAPI) Status() (model.NodeStatus, <-chan struct{}) { return p.n.board.Refresh() }
