@@ -54,3 +54,22 @@ func TestAdoptionRespectsAnExistingRole(t *testing.T) {
 		}
 	}
 }
+
+func TestExamineRefusesAnUnwritableDisk(t *testing.T) {
+	t.Parallel()
+	s := packagedServer{root: t.TempDir(), data: "/pg"}
+	if err := os.MkdirAll(s.root+"/pg/pg_wal", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for unwritable, refused := range map[string]bool{"/pg": true, "/pg/pg_wal": true, "/": false} {
+		_, err := s.examine(t.Context(), func(_ context.Context, _ string, argv ...string) (string, error) {
+			if argv[len(argv)-1] == unwritable {
+				return "", os.ErrPermission
+			}
+			return "", nil
+		})
+		if refused != (err != nil) || refused && !strings.Contains(err.Error(), "`chown postgres: "+unwritable+"`") {
+			t.Errorf("%s is unwritable: got %v", unwritable, err)
+		}
+	}
+}

@@ -23,6 +23,9 @@ func moveAsideCommand() *cobra.Command {
 			for _, dir := range dirs {
 				fmt.Fprintln(c.OutOrStdout(), "the previous database's files are in", dir)
 			}
-			return err
+			if err != nil {
+				return fmt.Errorf("%w; the server remains stopped, so correct this and run quickstart again", err)
+			}
+			return nil
 		}}
 }
