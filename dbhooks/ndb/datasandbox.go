@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"ferryman/dbhooks/internal/files"
 )
 
 // The agent runs as the database's user, but systemd gives each of them its own view of the file
@@ -191,16 +193,10 @@ func depthIn(dirs []string, paths ...string) (depth int) {
 
 // isReadOnlyMount reports whether dir is on a read-only mount, according to a mountinfo file.
 func isReadOnlyMount(mountinfo, dir string) (readOnly bool) {
-	const mountPoint, options = 4, 5
 	deepest := 1
-	for line := range strings.Lines(mountinfo) {
-		fields := strings.Fields(line)
-		if len(fields) <= options {
-			continue
-		}
-		if depth := depthIn([]string{strings.ReplaceAll(fields[mountPoint], `\040`, " ")}, dir); depth >= deepest {
-			deepest = depth
-			readOnly = strings.HasPrefix(fields[options], "ro") || strings.HasPrefix(fields[len(fields)-1], "ro,")
+	for _, m := range files.ParseMounts(mountinfo) {
+		if depth := depthIn([]string{m.Point}, dir); depth >= deepest {
+			deepest, readOnly = depth, m.ReadOnly
 		}
 	}
 	return readOnly

@@ -312,15 +312,15 @@ func (e *Engine) describeStuck(
 	if p != nil && out.History == "" && stalled >= waitingAfter && monitor.DiskIsCurrent(st, p) {
 		e.monitor.DescribeWaitingStandby(st, p, out)
 	}
-	if p == nil {
-		if err := (datadir.Volumes{{Dir: data}}).CheckMounted(); err != nil {
-			out.LastError = err.Error()
-			return
-		}
-	}
 	why := e.condition.Divergence()
 	if why == "" && stalled >= damagedAfter && (p == nil || monitor.DiskIsCurrent(st, p)) {
 		why = e.data.DescribeDamage(st, data)
+	}
+	if p == nil || why != "" {
+		if err := (datadir.Volumes{{Dir: data}}).CheckMounted(); err != nil {
+			out.Diverged, out.LastError = false, err.Error()
+			return
+		}
 	}
 	if why != "" {
 		out.Diverged, out.Reason = true, why

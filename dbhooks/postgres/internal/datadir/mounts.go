@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -19,17 +20,19 @@ import (
 // CheckMounted fails if a volume's disk is not mounted. The database then only seems damaged, and a
 // copy would be written to the wrong disk, where a later mount hides it.
 func (vs Volumes) CheckMounted() error {
-	// The agent's unit makes each writable path a mount point, so only the host's list is useful.
-	mounts, err := os.ReadFile("/proc/1/mounts")
 	var missing []string
-	if err == nil {
-		fstab, _ := os.ReadFile("/etc/fstab") // the file is optional
-		missing = unmounted(string(fstab), string(mounts))
+	if fstab, err := os.ReadFile("/etc/fstab"); err == nil && runtime.GOOS == "linux" {
+		mountinfo, err := os.ReadFile("/proc/self/mountinfo")
+		if err != nil {
+			return fmt.Errorf("cannot check that the database's disks are mounted: %w", err)
+		}
+		missing = unmounted(string(fstab), string(mountinfo))
 	}
 	walDir := Volume{wal.DirName, filepath.Join(vs.Data(), wal.DirName)}
 	for _, v := range append(Volumes{walDir}, vs...) {
 		if dir := v.missingDisk(missing); dir != "" {
-			return fmt.Errorf("%s is not mounted; mount it and restart the agent, or remove it from /etc/fstab", dir)
+			return fmt.Errorf("%s is not mounted; mount it and restart the agent. If the disk is lost, remove it "+
+				"from /etc/fstab; the node is then re-cloned onto the disk that holds %s", dir, filepath.Dir(dir))
 		}
 	}
 	if belongsToAnotherUser(walDir.Dir) && !fsutil.MayWrite(walDir.Dir) {
@@ -69,22 +72,23 @@ func NeedsWALMount(data string) bool {
 	return !fsutil.IsLink(dir) && (fsutil.IsMount(dir) || HasVersionFile(data) && !hasDatabaseFiles(dir))
 }
 
-// unmounted returns the mount points in fstab that mounts, which has the same format, lacks.
-func unmounted(fstab, mounts string) []string {
-	mounted := mountPoints(mounts)
-	return slices.DeleteFunc(mountPoints(fstab), func(dir string) bool {
-		if slices.Contains(mounted, dir) { // resolving it could hang, as on NFS
-			return true
+// unmounted returns the mount points in fstab on which no disk is mounted.
+func unmounted(fstab, mountinfo string) (dirs []string) {
+	mounted := map[string]bool{"/": true}
+	for _, m := range files.ParseMounts(mountinfo) {
+		mounted[m.Point] = mounted[m.Point] || !m.OntoItself
+	}
+	for line := range strings.Lines(fstab) {
+		f := strings.Fields(line)
+		if len(f) < 2 || f[0][0] == '#' || !filepath.IsAbs(f[1]) {
+			continue
 		}
-		real, _ := filepath.EvalSymlinks(dir)
-		return slices.Contains(mounted, real)
-	})
-}
-
-func mountPoints(table string) (dirs []string) {
-	for line := range strings.Lines(table) {
-		if f := strings.Fields(line); len(f) > 1 && f[0][0] != '#' && filepath.IsAbs(f[1]) {
-			dirs = append(dirs, filepath.Clean(strings.ReplaceAll(f[1], `\040`, " ")))
+		dir := files.UnescapeMountPath(f[1])
+		if mounted[dir] || dir == files.UnescapeMountPath(f[0]) { // resolving it could hang, as on NFS
+			continue
+		}
+		if real, _ := filepath.EvalSymlinks(dir); !mounted[real] {
+			dirs = append(dirs, dir)
 		}
 	}
 	return dirs

@@ -16,9 +16,19 @@ func TestUnmounted(t *testing.T) {
 	if err := os.Symlink(disk, disk+"/link"); err != nil {
 		t.Fatal(err)
 	}
-	mounts := "/dev/a / ext4 rw 0 0\n/dev/b /pg\\040data xfs rw 0 0\n/dev/c " + disk + " xfs rw 0 0\n"
+	mounts := `20 1 8:1 /@ / ro - btrfs /dev/a rw
+21 20 8:2 / /pg\040data rw - xfs /dev/b rw
+22 21 8:2 / /pg\040data rw - xfs /dev/b rw
+23 20 8:1 /@/writable /writable rw - btrfs /dev/a rw
+24 20 8:1 /subvolume /subvolume rw - btrfs /dev/a rw
+25 22 8:2 /ts /pg\040data/ts rw - xfs /dev/b rw
+26 20 8:3 / ` + disk + " rw - xfs /dev/c rw\n"
 	for fstab, want := range map[string][]string{
-		"": nil,
+		"":                                     nil,
+		"/dev/d /writable xfs":                 {"/writable"},
+		"/dev/d /pg\\040data/ts xfs":           {"/pg data/ts"},
+		"/writable /writable none bind,nosuid": nil,
+		"/dev/a /subvolume btrfs":              nil,
 		"#/dev/d /wal xfs\n # /old\n/dev/e none swap": nil,
 		"UUID=1\t/pg\\040data/ xfs defaults":          nil,
 		"/dev/c " + disk + "/link xfs":                nil,

@@ -60,7 +60,10 @@ func (m *Manager) rewind(
 		here, err = datadir.VolumesOf(data)
 	}
 	if err == nil {
-		err = errors.Join(m.data.UseVolumes(here), here.CheckRewindable(m.data.Major()))
+		if err := m.data.UseVolumes(here); err != nil { // a base backup would fail too
+			return model.Result{}, err
+		}
+		err = here.CheckRewindable(m.data.Major())
 	}
 	if err != nil {
 		return model.Result{}, fmt.Errorf("%w; a new base backup is required", err)
