@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman/model"
@@ -32,20 +33,20 @@ func Taken(s model.State) map[model.NodeID]bool {
 // Room returns whether Ferryman may take down node id in addition to the taken nodes. Nodes that
 // failed by themselves do not count, so that they cannot block the repair of another.
 func Room(s model.State, taken map[model.NodeID]bool, id model.NodeID) Gate {
-	others := 0
+	var others []string
 	for _, o := range slices.Sorted(maps.Keys(taken)) {
 		if o == id {
 			continue
 		}
-		others++
+		others = append(others, s.Members[o].Name)
 		if a, b := s.Members[id], s.Members[o]; s.Format >= model.FormatKeys && twoZones(a, b) {
 			return Closed("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
 				"down in only one zone at a time", b.Name, b.Zone)
 		}
 	}
-	if max := s.Policy().MaxUnavailable; others >= max {
+	if max := s.Policy().MaxUnavailable; len(others) >= max {
 		return Closed("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
-			"rollout.maxUnavailable", others)
+			"rollout.maxUnavailable; %s must return or leave the cluster", len(others), strings.Join(others, " or "))
 	}
 	return Gate{}
 }

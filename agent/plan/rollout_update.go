@@ -230,7 +230,8 @@ func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 		// Earlier updates of the node count, because each may give way before the deadline.
 		starts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.r.FirstStep)
 		if u.r.Status == model.PartReverting && len(starts) > 0 && u.r.StalledSince(starts[0].Since) {
-			failPart(c, p, u.r, n.Name()+" also keeps crashing with "+describe(u.Goal.Target))
+			failPart(c, p, u.r, n.Name()+" also keeps crashing with "+describe(u.Goal.Target)+
+				upgrade.Detail(svc.Instance.LastError))
 		}
 		p.add(backoff)
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != model.PartOpen || !blamesRelease(st.Op):
