@@ -158,7 +158,8 @@ func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 }
 
 // checkVersions returns a wait if updating n would add a third version to the cluster, and no
-// preflight has confirmed that it works with each version that is already there.
+// preflight has confirmed that it works with each version that is already there. A service that
+// cannot start does not count, because only the rollout may be able to repair it.
 func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	goal, compared := q.r.Goal().Target.Version, map[string]bool{}
 	if q.r.Status != model.PartOpen || q.r.Continue || goal == "" || !health.Serves(q.c, n) {
@@ -167,7 +168,7 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	for o, svc := range facts.Services(q.r.Units(q.r.Nodes())) {
 		if v := svc.Selected.Version; v == goal {
 			return nil
-		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) {
+		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) && (svc.Up() || !keepsFailing(q.c, *o, *svc)) {
 			compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, model.OpPreflight, q.r.FirstStep))
 		}
 	}
