@@ -113,8 +113,10 @@ func TestQuickStartKeepsVolumes(t *testing.T) {
 disk() { mkdir $1; mount -t tmpfs -o mode=755 disk $1; mkdir -m 700 $1/lost+found; }
 systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-main")
 	}
-	s.quickStart(t, create[1], func(string) string { return "ferryman quickstart --join n1 --replace-data" })
-	s.mustSQL(t, "n1", "create table kept as select generate_series(1, 100) n")
+	const tablespace = " --tablespace /srv/ts"
+	s.quickStart(t, strings.TrimSpace(create[1])+tablespace,
+		func(string) string { return "ferryman quickstart --join n1 --replace-data" + tablespace })
+	s.mustSQL(t, "n1", "create tablespace ts location '/srv/ts'", "create table kept tablespace ts as select generate_series(1, 100) n")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "100")
 	s.run(t, "n1", "ls /srv/wal/0000* "+data+"/pgsql_tmp.ferryman/*.before-ferryman-*/global/pg_control")
 	s.run(t, "n2", "test -f /srv/disk/main/postmaster.pid")

@@ -85,6 +85,7 @@ sudo ferryman quickstart cache --instance cache --port 7441 --unit redis-server`
 	f.StringVar(&q.HealthListen, "health-listen", "", "`address` for the health checks of load balancers, such as :8008, or none")
 	f.StringVar(&q.TelemetryListen, "telemetry-listen", "", "`address` for metrics, such as :7442, or none")
 	f.StringSliceVar(&q.BackupDirs, "backup-directory", nil, "shared `directory` to which backups may be written")
+	f.StringSliceVar(&q.Tablespaces, "tablespace", nil, "PostgreSQL: `directory` of a tablespace; pass it on every host")
 	f.StringVar(&q.choice.Engine, "engine", "", "database engine (default: detected)")
 	f.StringVar(&q.choice.Unit, "unit", "", "the database's systemd unit, if the host has several")
 	f.StringSliceVar(&q.choice.Roles, "roles", nil, "NDB Cluster: the `roles` of this host, such as management,sql")
@@ -115,7 +116,7 @@ func (q *quickStart) checkUsage() error {
 	case changed("nodes") && changed("desired"):
 		return cli.Usage("--nodes cannot be combined with --desired, which has the number of nodes")
 	case q.witness && (q.choice.Engine != "" || q.choice.Unit != "" || q.choice.Roles != nil || q.Networks != nil || q.ReplaceData ||
-		q.HealthListen != "" || q.BackupDirs != nil):
+		q.HealthListen != "" || q.BackupDirs != nil || q.Tablespaces != nil):
 		return cli.Usage("a witness runs no database, so the flags that describe one do not apply")
 	case q.choice.Roles != nil && (q.choice.Unit != "" || q.ReplaceData):
 		return cli.Usage("--unit and --replace-data cannot be combined with --roles")
@@ -208,7 +209,7 @@ func (q *quickStart) isEnrolled() (bool, error) {
 	}
 	cli.Say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
 	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness",
-		"tls", "replace-data", "health-listen", "telemetry-listen", "backup-directory"} {
+		"tls", "replace-data", "health-listen", "telemetry-listen", "backup-directory", "tablespace"} {
 		if q.cmd.Flags().Changed(flag) {
 			cli.Say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
 		}

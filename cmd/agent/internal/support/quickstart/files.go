@@ -119,6 +119,9 @@ func (p *planner) nodeFile() ([]byte, error) {
 		if p.HealthListen != "" && in.NeedsPassword { // only such a service has clients
 			s["health_listen"] = p.HealthListen
 		}
+		if len(p.Tablespaces) > 0 {
+			s["tablespace_dirs"] = strings.Join(p.Tablespaces, ", ")
+		}
 		if in.Tier != "" {
 			s["tier"] = in.Tier
 		}

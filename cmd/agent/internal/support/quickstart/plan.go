@@ -37,6 +37,8 @@ type Request struct {
 	// HealthListen, TelemetryListen and BackupDirs are optional settings of the agent.
 	HealthListen, TelemetryListen string
 	BackupDirs                    []string
+	// Tablespaces are never taken from another host, because setup changes their owner as root.
+	Tablespaces []string
 	// Memory and Disk are the database's share of the host. They are zero if they are unknown.
 	Memory, Disk model.Bytes
 	// Neighbours are the host's other instances.
