@@ -145,13 +145,13 @@ func TestClusterDemotion(t *testing.T) {
 			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).
 			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair; ago(2 * time.Hour)(st) }).
 			failed(model.OpStart, "n2", ago(time.Hour)).silent("n2", time.Minute), "fence n1 epoch 3", ""},
-		{"the demotion waits for a stopped replica that never received its start", demoting().
+		{"the demotion does not wait for a stopped replica whose host failed before its start", demoting().
 			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
 			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair; ago(2 * time.Hour)(st) }).
 			failed(model.OpStart, "n2", func(st *step) {
 				ago(time.Hour)(st)
 				st.Since, st.Outcome.Status = st.Since.Add(-time.Minute), model.StatusTimedOut
-			}).silent("n2", time.Minute), "request-hosts 3 remove [] lost [n2]", "standby-demotion"},
+			}).silent("n2", time.Minute), "fence n1 epoch 3", ""},
 		{"the demotion waits for an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
 	})
 }

@@ -34,7 +34,8 @@ type simNode struct {
 	running map[string]*runningStep // by service lane
 	runs    map[uint64]int          // how often each step has taken effect, by ID
 	db      database
-	polls   int // consecutive successful status polls by the current leader
+	polls   int       // consecutive successful status polls by the current leader
+	polled  time.Time // the last successful poll by any leader
 	leaseState
 	agentReleases
 	hostServices

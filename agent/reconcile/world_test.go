@@ -294,13 +294,16 @@ func (w *world) observe() {
 		n, v := w.byID(id), nodes[id]
 		if !n.up() || n.gone || !w.linked(w.leader, n) || n != w.leader && w.faults && w.rng.IntN(20) == 0 {
 			v.Reachable, n.polls, v.CaughtUp = false, 0, false
+			if w.now.Sub(n.polled) > time.Minute {
+				n.db.stopped = false // no leader can tell it from a dead host, which does not count
+			}
 			nodes[id] = v
 			continue
 		}
 		if v.Known && v.Status.BootID != fmt.Sprint(n.bootID) {
 			n.polls, v.CaughtUp = 0, false
 		}
-		n.polls++
+		n.polls, n.polled = n.polls+1, w.now
 		w.recordPosition(n)
 		w.noteReport(n)
 		status := w.status(n)

@@ -248,12 +248,6 @@ func isRecovering(c *facts.Cluster, n upgrade.Node, admitted []model.Step) bool 
 
 // isLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
 func isLeftStopped(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
-	if svc.Up() && n.View.Reachable || n.Member.Want == model.WantLeaving {
-		return false
-	}
-	retriedSince := c.Now.Add(-facts.StallAfter)
-	if lost := c.Steps.LostStart(n.ID(), svc.Slot); lost != nil && !svc.Up() {
-		retriedSince = lost.Since
-	}
-	return c.Steps.StoppedOnPurpose(n.ID(), svc, retriedSince) || c.Steps.StoppedByRollout(n.ID(), svc.Slot)
+	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != model.WantLeaving &&
+		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-facts.StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
 }

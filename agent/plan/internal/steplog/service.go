@@ -133,22 +133,6 @@ func (l Log) LastUpdate(node model.NodeID, service string) uint64 {
 	return last.ID
 }
 
-// LostStart returns the newest closed start of a service if the node may never have received it.
-// An unreachable node is sent no second start, so two timeouts in a row are the service's fault.
-func (l Log) LostStart(node model.NodeID, service string) *model.Step {
-	timedOut := func(st *model.Step) bool { return st != nil && st.Outcome.Status == model.StatusTimedOut }
-	var previous, last *model.Step
-	for _, st := range l.Starts(node, service) {
-		if !st.Open() {
-			previous, last = last, &st
-		}
-	}
-	if !timedOut(last) || timedOut(previous) {
-		return nil
-	}
-	return last
-}
-
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and no
 // start has finished since. Starts that were cancelled, or failed after retriedSince, do not count.
 func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
