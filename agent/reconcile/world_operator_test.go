@@ -65,6 +65,9 @@ func (w *world) answerWaits() {
 			if !w.state.Rollout.Part(model.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
 				w.request(model.Request{Kind: model.RequestContinue})
 			}
+		case x.Code == "bake" && strings.Contains(x.Reason, "the disk is full") && !w.hasSoundReplica():
+			// Only the rollout can provide a replica that takes over from the canary.
+			w.request(model.Request{Kind: model.RequestContinue})
 		case x.Code == "switchover-candidate" && strings.Contains(x.Reason, "switchovers were aborted"):
 			if replicas := w.replicas(); len(replicas) > 0 {
 				w.request(model.Request{Kind: model.RequestSwitchover, Node: replicas[w.rng.IntN(len(replicas))].name})
@@ -78,6 +81,10 @@ func (w *world) answerWaits() {
 			w.moveAbandonedBootstrapAway(w.byID(x.Node))
 		}
 	}
+}
+
+func (w *world) hasSoundReplica() bool {
+	return slices.ContainsFunc(w.replicas(), func(n *simNode) bool { return w.bad[n.db.selected.Version] == "" })
 }
 
 // answerHalt resumes a halted rollout. Injected faults can explain at most two halts of each
