@@ -168,7 +168,7 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	for o, svc := range facts.Services(q.r.Units(q.r.Nodes())) {
 		if v := svc.Selected.Version; v == goal {
 			return nil
-		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) && (svc.Up() || !keepsFailing(q.c, *o, *svc)) {
+		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) && !cannotStart(q.c, *o, *svc) {
 			compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, model.OpPreflight, q.r.FirstStep))
 		}
 	}
@@ -178,6 +178,15 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	return wait("versions", n.ID(), "version %s on %s would run beside versions %s, and no preflight check "+
 		"has confirmed that they work together; run `ferryman rollout continue` if they do",
 		goal, n.Name(), strings.Join(slices.Sorted(maps.Keys(compared)), " and "))
+}
+
+// cannotStart reports whether a service is seen to be down after MaxAttempts failed starts.
+func cannotStart(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
+	starts := c.Steps.Starts(n.ID(), svc.Slot)
+	return n.View.Reachable && !svc.Up() && len(starts) >= facts.MaxAttempts &&
+		!slices.ContainsFunc(starts[len(starts)-facts.MaxAttempts:], func(st model.Step) bool {
+			return st.Open() || st.Outcome.Status != model.StatusFailed
+		})
 }
 
 // otherTier names a service of another tier that must be updated before n, or returns "". Dead
