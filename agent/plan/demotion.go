@@ -32,7 +32,7 @@ func isDemoting(c *facts.Cluster) bool {
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
 		(begun || in.Running && in.Writable && !c.AnyUpdating(model.PartDatabase) &&
-			!demotionAwaitsRepository(c) && checkFenceBudget(c).Open())
+			(isSuperseded(c) || !demotionAwaitsRepository(c) && checkFenceBudget(c).Open()))
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
@@ -57,17 +57,21 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 		c.PrimaryService().Launched.Parameters[model.ParameterArchive] == "" {
 		return false
 	}
+	check := lastRepositoryCheck(c)
+	return check == nil || !isSuperseded(c) && (!check.Outcome.Done() || check.Since.Before(c.State.Accepted.At) ||
+		c.Now.Sub(check.Outcome.Ended) >= repositoryCheckValid)
+}
+
+// isSuperseded reports whether another cluster has replaced this one. Writes must then stop at
+// once, whatever the disruption budget.
+func isSuperseded(c *facts.Cluster) bool {
+	check := lastRepositoryCheck(c)
+	return check != nil && check.Outcome.Result.Backup != nil && check.Outcome.Result.Backup.Invalid
+}
+
+func lastRepositoryCheck(c *facts.Cluster) *model.Step {
 	checks := c.Steps.Attempts(c.State.Primary.Node, "", model.OpBackupPrepare, 0)
-	check := slices.DeleteFunc(checks, func(st model.Step) bool { return st.Open() || st.OnSecond() }).Last()
-	if check == nil {
-		return true
-	}
-	// Invalid means that another cluster has replaced this one, so writes must stop at once.
-	if result := check.Outcome.Result.Backup; result != nil && result.Invalid {
-		return false
-	}
-	return !check.Outcome.Done() || check.Since.Before(c.State.Accepted.At) ||
-		c.Now.Sub(check.Outcome.Ended) >= repositoryCheckValid
+	return slices.DeleteFunc(checks, func(st model.Step) bool { return st.Open() || st.OnSecond() }).Last()
 }
 
 // whyNotDemoting returns what a requested demotion is waiting for.

@@ -58,6 +58,9 @@ func TestDemotionChecksTheRepositoryFirst(t *testing.T) {
 		{"an unreachable repository is checked again", demoting().failed(prepare, "n1", backupArgs), "backup-prepare n1", "standby-demotion"},
 		{"the primary is fenced if the repository is reachable", demoting().did(prepare, "n1", backupArgs), "fence n1 epoch 3", ""},
 		{"the primary is fenced if the other site owns the repository", demoting().ended(prepare, "n1", rejected, backupArgs), "fence n1 epoch 3", ""},
+		{"a superseded primary is fenced although the budget is used up", demoting().ended(prepare, "n1", rejected, backupArgs).
+			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
+			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair }), "fence n1 epoch 3", ""},
 	})
 }
 
