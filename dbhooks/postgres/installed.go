@@ -170,14 +170,17 @@ func (s packagedServer) checkOwner(ctx context.Context, run engine.Runner) error
 	return nil
 }
 
-// isOnVolumes reports whether renaming the data directory would fail, or would change the disks
-// that the next database uses.
+// isOnVolumes reports whether renaming the data directory would fail, would change the disks
+// that the next database uses, or would leave a tablespace for that database to overwrite.
 func (s packagedServer) isOnVolumes(ctx context.Context, run engine.Runner) bool {
 	data := filepath.Join(s.root, s.data)
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
 		if fsutil.IsLink(dir) || fsutil.IsMount(dir) {
 			return true
 		}
+	}
+	if datadir.HasExternalTablespace(data) {
+		return true
 	}
 	if !s.hasSeparateData() {
 		return false

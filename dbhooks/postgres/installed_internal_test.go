@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -70,6 +71,20 @@ func TestExamineRefusesAnUnwritableDisk(t *testing.T) {
 		})
 		if refused != (err != nil) || refused && !strings.Contains(err.Error(), "`chown postgres: "+unwritable+"`") {
 			t.Errorf("%s is unwritable: got %v", unwritable, err)
+		}
+	}
+}
+
+func TestAnExternalTablespaceIsMovedAsideToo(t *testing.T) {
+	t.Parallel()
+	for dir, want := range map[string]bool{"/ts": true, "/own/pg/ts": false} {
+		s := packagedServer{root: t.TempDir(), own: "/own", data: "/own/pg"}
+		links := s.root + s.data + "/pg_tblspc"
+		if err := errors.Join(os.MkdirAll(links, 0o700), os.Mkdir(s.root+dir, 0o700), os.Symlink(s.root+dir, links+"/7")); err != nil {
+			t.Fatal(err)
+		}
+		if got := s.isOnVolumes(t.Context(), nil); got != want {
+			t.Errorf("%s: got %t", dir, got)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (vs Volumes) CheckMounted() error {
 	for _, v := range append(Volumes{walDir}, vs...) {
 		if dir := v.missingDisk(missing); dir != "" {
 			return fmt.Errorf("%s is not mounted; mount it and restart the agent. If the disk is lost, remove it "+
-				"from /etc/fstab; the node is then re-cloned onto the disk that holds %s", dir, filepath.Dir(dir))
+				"from /etc/fstab; a replica can then be re-cloned onto the disk that holds %s", dir, filepath.Dir(dir))
 		}
 	}
 	if belongsToAnotherUser(walDir.Dir) && !fsutil.MayWrite(walDir.Dir) {

@@ -57,6 +57,16 @@ func MoveAside(data, suffix string) (dirs []string, err error) {
 	return dirs, moveEntries(data, spare.Data(), func(name string) bool { return slices.Contains(InitdbFiles, name) })
 }
 
+// HasExternalTablespace reports whether a tablespace is outside the data directory.
+func HasExternalTablespace(data string) bool {
+	links := filepath.Join(data, TablespaceLinks)
+	data, _ = filepath.EvalSymlinks(data) // it resolves if it has links
+	return slices.ContainsFunc(fsutil.Entries(links), func(oid string) bool {
+		dir, err := filepath.EvalSymlinks(filepath.Join(links, oid))
+		return err == nil && !strings.HasPrefix(dir, data+"/")
+	})
+}
+
 // WhyUnmovable returns why MoveAside could not make room for a new database in data, or "".
 func WhyUnmovable(data string) string {
 	if !HasVersionFile(data) {

@@ -61,7 +61,7 @@ func (m *Manager) rewind(
 	}
 	if err == nil {
 		if err := m.data.UseVolumes(here); err != nil { // a base backup would fail too
-			return model.Result{}, err
+			return model.Result{Blockers: []string{err.Error()}}, err
 		}
 		err = here.CheckRewindable(m.data.Major())
 	}

@@ -24,7 +24,7 @@ func moveAsideCommand() *cobra.Command {
 				fmt.Fprintln(c.OutOrStdout(), "the previous database's files are in", dir)
 			}
 			if err != nil {
-				return fmt.Errorf("%w; the server remains stopped, so correct this and run quickstart again", err)
+				return fmt.Errorf("the database's unit has been stopped, but its files cannot be moved: %w", err)
 			}
 			return nil
 		}}

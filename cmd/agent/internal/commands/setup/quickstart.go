@@ -211,7 +211,8 @@ func (q *quickStart) isEnrolled() (bool, error) {
 	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness",
 		"tls", "replace-data", "health-listen", "telemetry-listen", "backup-directory", "tablespace"} {
 		if q.cmd.Flags().Changed(flag) {
-			cli.Say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
+			cli.Say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote, "+
+				"run `ferryman setup` and restart the agent", flag)
 		}
 	}
 	q.Name, q.Base, q.Port = cfg.Node.Name, cfg, 0

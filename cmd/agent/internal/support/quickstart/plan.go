@@ -428,6 +428,9 @@ func (p *planner) prepareDatabase() error {
 	if !p.keepsData() && p.Content.Kind != engine.NoDatabase {
 		p.moveDatabaseAside()
 	}
+	for _, dir := range p.Tablespaces {
+		p.add(nothing, "give the directory %s to user %s, if it is missing or empty", dir, p.User())
+	}
 	if p.Content.Admit == nil {
 		return nil
 	}
