@@ -117,7 +117,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		if i == "" && configPath != DefaultConfig {
 			head += configComment + commandLine(configPath) + "\n"
 		}
-		return []file{{dropInFor(i, i.AgentUnit()), head + "[Service]\n" + writable(writes)}}
+		return []file{{dropInFor(i, i.AgentUnit()), head + "[Service]\n" + writable(writes) + homeAccess(writes)}}
 	}
 	var all []file
 	keep := header
@@ -139,7 +139,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	first := fmt.Sprintf("[Unit]\n# At host shutdown, the agent switches over before the database is stopped.\n"+
 		"After=%s\n", strings.Join(units, " "))
 	who := fmt.Sprintf("[Service]\n# Run as the database user, to manage its files and signal its processes.\n"+
-		"User=%s\n", dbs[0].user)
+		"User=%s\n", dbs[0].user) + homeAccess(writes)
 	return append(all,
 		file{dropInFor(i, i.AgentUnit()), header + first + who + writable(writes) + backupToolAccess(dbs)},
 		file{dropInFor(i, i.GuardUnit()), header + who + writable(data)},
@@ -156,6 +156,14 @@ func writable(paths []string) string {
 		fmt.Fprintf(&b, "ReadWritePaths=-%s\n", escapeListed(p))
 	}
 	return b.String()
+}
+
+// homeAccess returns the setting without which ProtectHome would hide one of the paths.
+func homeAccess(paths []string) string {
+	if slices.ContainsFunc(paths, func(p string) bool { return within(p, "/home") }) {
+		return "ProtectHome=read-only\n"
+	}
+	return ""
 }
 
 // commandKeys are the settings that make up a unit's commands.

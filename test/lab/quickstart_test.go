@@ -103,7 +103,7 @@ func TestQuickStartKeepsVolumes(t *testing.T) {
 	const data = "/var/lib/postgresql/15/main"
 	for host, layout := range map[string]string{
 		"n1": "mv $data /srv/old; disk $data; cp -a /srv/old/. $data; mv $data/pg_wal /srv/wal; ln -s /srv/wal $data/pg_wal",
-		"n2": "disk /srv/disk; mv $data /srv/disk/main; ln -s /srv/disk/main $data; " +
+		"n2": "disk /home/disk; mv $data /home/disk/main; ln -s /home/disk/main $data; " +
 			"pg_conftool 15 main set data_directory $data/",
 		// The lab's overlay file system cannot rename the image's directories, so all are copied.
 		"n3": "mv $data /srv/old; install -d -o postgres $data/pg_wal /srv/wal; " +
@@ -119,7 +119,7 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 	s.mustSQL(t, "n1", "create tablespace ts location '/srv/ts'", "create table kept tablespace ts as select generate_series(1, 100) n")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "100")
 	s.run(t, "n1", "ls /srv/wal/0000* "+data+"/pgsql_tmp.ferryman/*.before-ferryman-*/global/pg_control")
-	s.run(t, "n2", "test -f /srv/disk/main/postmaster.pid")
+	s.run(t, "n2", "test -f /home/disk/main/postmaster.pid")
 
 	// The database that was moved aside still opens.
 	if out := s.run(t, "n3", "cd "+data+".before-ferryman-* && touch postgresql.conf && echo 'table other' | "+
