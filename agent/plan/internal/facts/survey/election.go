@@ -97,6 +97,7 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	node.Ineligible, node.Failed = e.objection(n, h), n.Primary
 	node.Replicates = live && !n.Primary && node.Order > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
 	node.Supplies = n.Incompatible != "" // State.CannotReplace does not know that it is excluded
+	node.Supplies = node.Supplies || node.Excluded && e.doubtsCandidates()
 	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
 	switch {
 	case len(h.Blockers) > 0 && !node.Excluded:
@@ -107,6 +108,16 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 		node.Dispensable = in.Refuses != ""
 	}
 	return node
+}
+
+// doubtsCandidates reports whether every promotable replica has restarted, and so may have lost
+// writes that it confirmed. That is rare, so fetching them is given up after MaxAttempts.
+func (e Election) doubtsCandidates() bool {
+	return e.c.State.Required() > 0 && !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
+		n, _ := e.c.Node(h.Node)
+		fetches := e.c.Steps.Attempts(h.Node, e.f.Slot, model.OpFollow, e.f.Survey)
+		return n.Settings.Promotable() && e.KeptRunning(h.Node) || len(fetches) >= facts.MaxAttempts && !fetches.Last().Open()
+	})
 }
 
 // isFromUnreportedPromotion reports whether h is on an unrecorded history that the last promotion,
