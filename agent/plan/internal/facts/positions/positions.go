@@ -43,12 +43,21 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 		svc := c.ServiceOn(promoted)
 		// An engine that does not keep its history on disk invents one at every start.
 		wrote := in.Position > c.Steps.UnreportedPromotionPoint(last)
-		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote)
+		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote) && !forkedBefore(c, last, own)
 	}
 	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
 		return !n.Primary && at.History == in.History
 	})
+}
+
+// forkedBefore reports whether an unreported promotion left the primary's history before own, so
+// that no switchover to its node can succeed. The step has only a lower bound of that point, so
+// the switchovers must have failed too.
+func forkedBefore(c *facts.Cluster, promotion *model.Step, own model.Instance) bool {
+	checks := c.Steps.Attempts(promotion.Node, promotion.Service, model.OpVerify, promotion.ID)
+	failed := facts.Tally(checks, func(st model.Step) bool { return !st.Open() && st.Outcome.Status == model.StatusFailed })
+	return failed >= facts.MaxAttempts && own.History == promotion.Args.History && own.Position > promotion.Args.Position
 }
 
 // IsAhead reports whether a has more of this cluster's writes than b.
