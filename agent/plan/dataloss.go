@@ -64,7 +64,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable && c.State.Unmanaged == nil
 	for _, n := range c.Nodes {
 		in := c.ServiceOn(n).Instance
-		if n.Primary || !n.View.Reachable || !in.Initialised {
+		if n.Primary && !primaryServes || !n.View.Reachable || !in.Initialised {
 			continue
 		}
 		places := []model.Place{in.Place()}
@@ -81,6 +81,9 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 			// The promoted node may have received more after its step was planned.
 			if st == nil || st.Node == n.ID() && st.Outcome.Done() && held.History == st.Args.History &&
 				held.Position <= st.Outcome.Result.Position {
+				continue
+			}
+			if n.Primary && st.Node == n.ID() { // only what it lost as a replica is reported here
 				continue
 			}
 			if !survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
