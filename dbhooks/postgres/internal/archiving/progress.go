@@ -113,7 +113,7 @@ func (p Progress) Check() error {
 	switch {
 	case p.Mode == "off":
 		return errors.New("archive_mode is off; remove that setting from the parameters, postgresql.conf " +
-			"and postgresql.auto.conf, then run `ferryman restart`")
+			"and postgresql.auto.conf, then run `ferryman restart`; an adopted server may need only the restart")
 	case p.Standby && p.Mode != "always":
 		return errors.New("a standby archives only with archive_mode=always; remove other values from the " +
 			"parameters, postgresql.conf and postgresql.auto.conf, then run `ferryman restart`")

@@ -82,7 +82,8 @@ func (a *appCreator) create() error {
 	}
 	if nodes := clients.Uncertified(a.before.State); len(nodes) > 0 {
 		return fmt.Errorf("%w: the database on %s does not present Ferryman's certificate yet, so the application "+
-			"could not verify it; wait a few seconds, or see `ferryman status`", model.ErrRefused, strings.Join(nodes, ", "))
+			"could not verify it; wait a few seconds, or see `ferryman status`, which may ask for a restart",
+			model.ErrRefused, strings.Join(nodes, ", "))
 	}
 	var exists bool
 	if err := a.Within(a.cmd, func(ctx context.Context) (err error) {
