@@ -317,7 +317,7 @@ func (e *Engine) describeStuck(
 		why = e.data.DescribeDamage(st, data)
 	}
 	if p == nil || why != "" {
-		if err := (datadir.Volumes{{Dir: data}}).CheckMounted(); err != nil {
+		if err := datadir.CheckMounted(data); err != nil {
 			out.Diverged, out.LastError = false, err.Error()
 			return
 		}

@@ -144,6 +144,15 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 	s.mustSQL(t, "n1", "insert into kept values (101)")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "101")
 	s.run(t, "n3", "! ls -d "+data+".set-aside-*")
+
+	// A replica does not start without the disk of a tablespace that setup has never seen.
+	s.onAll(t, "install -d -o postgres /srv/late /srv/late-disk; echo /srv/late-disk /srv/late none bind,noauto >>/etc/fstab; mount /srv/late")
+	s.mustSQL(t, "n1", "create tablespace late location '/srv/late'", "create table late tablespace late as select 7")
+	s.awaitOutputOnAll(t, localPsql+"'table late'", "7")
+	s.runBlock(t, "n3", "systemctl stop ferryman postgresql@15-main; umount /srv/late; systemctl start ferryman")
+	s.awaitOutput(t, "n3", "status", "/srv/late is not mounted")
+	s.run(t, "n3", `systemctl start postgresql@15-main; ! pg_isready && test -z "$(ls /srv/late)" && mount /srv/late`)
+	s.awaitOutputOnAll(t, localPsql+"'table late'", "7")
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {

@@ -41,6 +41,17 @@ func (vs Volumes) CheckMounted() error {
 	return nil
 }
 
+// CheckMounted is Volumes.CheckMounted for the database in data. Unlike VolumesOf, it includes a
+// tablespace whose link leads nowhere.
+func CheckMounted(data string) error {
+	vs := Volumes{{Dir: data}}
+	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
+		link := filepath.Join(TablespaceLinks, oid)
+		vs = append(vs, Volume{link, filepath.Join(data, link)})
+	}
+	return vs.CheckMounted()
+}
+
 // missingDisk returns the one of the unmounted directories that should hold v, or "". If v has its
 // files anyway, the line in fstab is only left over from a former disk.
 func (v Volume) missingDisk(unmounted []string) string {

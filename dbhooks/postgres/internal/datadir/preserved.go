@@ -126,6 +126,9 @@ func (v Volume) describeUnwritable() string {
 // VolumeWarnings returns a warning for each linked volume that UseVolumes would refuse. It does not
 // resolve the links, because the agent's unit may hide their targets.
 func VolumeWarnings(data string) (all []string) {
+	if err := CheckMounted(data); err != nil {
+		return []string{err.Error()}
+	}
 	links := []string{wal.DirName}
 	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
 		links = append(links, filepath.Join(TablespaceLinks, oid))

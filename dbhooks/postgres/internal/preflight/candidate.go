@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -89,7 +90,7 @@ func (k *Checker) switchoverBlockers(
 	if why := k.settings.StartProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)
 	}
-	if err := control.CheckVersion(data); err != nil {
+	if err := cmp.Or(control.CheckVersion(data), datadir.CheckMounted(data)); err != nil {
 		blockers = append(blockers, err.Error())
 	}
 	if why := datadir.DescribeFullDisk(data); why != "" {

@@ -49,6 +49,9 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 	if err == nil {
 		err = c.removeLeftovers(data)
 	}
+	if err == nil && !st.Primary && st.From != "" && !cluster.Paused {
+		err = datadir.CheckMounted(data) // replay would write to the wrong disk
+	}
 	c.pinNames(ctx, st)
 	var options []conf.Setting
 	waits := false
