@@ -289,7 +289,9 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 	for _, h := range survey {
 		if slices.Contains(holders, h.Node) {
 			answers++
-			if h.History == "" || h.History == best.History && h.Position <= best.Position {
+			order := s.Order(h.History)
+			earlier := s.Format >= FormatCauses && order > 0 && order < s.Order(best.History)
+			if h.History == "" || (h.History == best.History || earlier) && h.Position <= best.Position {
 				alike++
 			}
 		}
