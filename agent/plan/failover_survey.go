@@ -155,7 +155,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
 	case !n.View.Reachable || !knowsPosition(svc):
 		return mayBeLate && (knowsPosition(svc) || f.wasAhead(svc))
-	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
+	case n.ID() == f.From && !f.oldPrimaryResponds():
 		return false
 	}
 	attempts, patience := 2, facts.SurveyPatience
@@ -171,6 +171,12 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	}
 	unanswered := len(asked) < attempts && !asked.AnyDone()
 	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
+}
+
+// oldPrimaryResponds reports whether the old primary has completed a step of this failover. After an
+// operator's consent a start counts too, because nothing else would protect its writes.
+func (f failover) oldPrimaryResponds() bool {
+	return f.fences.AnyDone() || f.By != "" && f.c.Steps.Attempts(f.From, f.Slot, model.OpStart, f.FirstStep).AnyDone()
 }
 
 // wasAhead reports whether svc, a replica that hangs or is being restarted, was last seen ahead of

@@ -261,6 +261,8 @@ func TestFailoverSurvey(t *testing.T) {
 		{"a pending answer is awaited", safe(3).says("n2", "h", 70).open(model.OpPreflight, "n3", alone), "", "survey"},
 		{"a pending answer is not awaited once a quorum has answered", sync(safe(3), 2).says("n2", "h", 70).open(model.OpPreflight, "n3", alone), "primary n2 epoch 4", ""},
 		{"a manual failover awaits all answers", by(sync(safe(3), 2).says("n2", "h", 60).open(model.OpPreflight, "n3", alone)), "", "survey"},
+		{"a manual failover awaits an old primary that has been restarted", by(fencedNow(watched(3).failing(nil))).
+			did(model.OpStart, "n1", nil).says("n2", "h", 60).says("n3", "h", 60).open(model.OpPreflight, "n1", alone), "", "survey"},
 		{"a pending answer is awaited for only 2s", safe(3).says("n2", "h", 70).open(model.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "primary n2 epoch 4", ""},
 		{"a hung replica that was last seen ahead is awaited", hangs(safe(3).says("n2", "h", 60)), "", "survey"},
 		{"a hung replica is awaited for only 2s", before(hangs(safe(3).says("n2", "h", 70)), 2*time.Second).instance("n3", func(in *instance) { in.Position = 71 }), "primary n2 epoch 4", ""},

@@ -32,6 +32,14 @@ func TestNodeSettingsInfluenceTheChoiceOfPrimary(t *testing.T) {
 		return calm(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, name)
 	}
 	blank := func() *sit { x := empty(withoutPrimary(), "n2"); x.s.Initialised = false; return x }
+	fetchFailed := func(times int) *sit {
+		x := sync(safe(3).format3(), 2).set(never, "n3").
+			service("n2", func(s *model.ServiceStatus) { s.StreamedFrom = new("") })
+		for range times {
+			x.failed(model.OpFollow, "n2", ago(time.Minute))
+		}
+		return x.says("n2", "h", 70).says("n3", "h", 71)
+	}
 	try(t, []row{
 		{"priority breaks a tie", answered(70).set(first, "n2"), "primary n2 epoch 4", ""},
 		{"priority does not beat a more advanced replica", answered(71).set(first, "n2"), "primary n3 epoch 4", ""},
@@ -39,6 +47,8 @@ func TestNodeSettingsInfluenceTheChoiceOfPrimary(t *testing.T) {
 		{"a replica with neverPromote that is ahead is skipped, and data loss is reported", answered(71).set(never, "n3"), "primary n2 lost epoch 4", ""},
 		{"the election waits if a replica with neverPromote is far ahead", answered(1<<30).set(never, "n3"), "", "failover-candidate"},
 		{"the candidate catches up from a synchronous replica with neverPromote", sync(answered(71), 1).set(never, "n3"), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"a restarted candidate catches up although its answer would suffice", fetchFailed(2), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"it gives that up after three failures", fetchFailed(3), "primary n2 lost epoch 4", ""},
 		{"the candidate is surveyed again after catching up", sync(answered(71), 1).set(never, "n3").did(model.OpFollow, "n2", nil), "preflight n2 alone", ""},
 		{"an operator may choose a replica with neverPromote", named(answered(70)).set(never, "n3"), "primary n3 epoch 4", ""},
 		{"a delayed replica is passed over", excluded(answered(71)).set(delayed, "n3"), "primary n2 lost epoch 4", ""},
