@@ -32,7 +32,7 @@ func isDemoting(c *facts.Cluster) bool {
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
 		(begun || in.Running && in.Writable && !c.AnyUpdating(model.PartDatabase) &&
-			(isSuperseded(c) || !demotionAwaitsRepository(c) && checkFenceBudget(c).Open()))
+			(hasLostRepository(c) || !demotionAwaitsRepository(c) && checkFenceBudget(c).Open()))
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
@@ -58,13 +58,13 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 		return false
 	}
 	check := lastRepositoryCheck(c)
-	return check == nil || !isSuperseded(c) && (!check.Outcome.Done() || check.Since.Before(c.State.Accepted.At) ||
+	return check == nil || !hasLostRepository(c) && (!check.Outcome.Done() || check.Since.Before(c.State.Accepted.At) ||
 		c.Now.Sub(check.Outcome.Ended) >= repositoryCheckValid)
 }
 
-// isSuperseded reports whether another cluster has replaced this one. Writes must then stop at
+// hasLostRepository reports whether another cluster has replaced this one. Writes must then stop at
 // once, whatever the disruption budget.
-func isSuperseded(c *facts.Cluster) bool {
+func hasLostRepository(c *facts.Cluster) bool {
 	check := lastRepositoryCheck(c)
 	return check != nil && check.Outcome.Result.Backup != nil && check.Outcome.Result.Backup.Invalid
 }

@@ -23,10 +23,14 @@ import (
 
 // applyRequest applies an operator's request and records it as an event.
 func applyRequest(tx *txn.Tx, r model.Request) error {
+	command := describeRequest(r)
+	if r.Kind == model.RequestRotateCA && tx.State.DatabaseCA == nil {
+		command = "`certs database-ca --create`"
+	}
 	err := dispatchRequest(tx, r)
 	if err == nil && !slices.Contains(unannounced, r.Kind) {
 		tx.Event("request", model.EventRequested, "", 0, false,
-			"%s requested %s%s", r.By, describeRequest(r), upgrade.Detail(r.Reason))
+			"%s requested %s%s", r.By, command, upgrade.Detail(r.Reason))
 	}
 	return err
 }
