@@ -49,6 +49,8 @@ type ClusterInfo struct {
 	// Incomplete reports that a restore is loading data into the running servers, or has failed in
 	// the middle. Clients should be kept away.
 	Incomplete bool `json:"incomplete,omitempty"`
+	// RestoreNeeds is the RestorePoint.Needs of a copy that is about to replace the cluster's data.
+	RestoreNeeds string `json:"restoreNeeds,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 	// Leaving reports that this node is being removed, so its server need not start again.

@@ -329,6 +329,9 @@ type RestorePoint struct {
 	// End is the position that the restore reached, and Time the time of its last commit, if known.
 	End  Place     `json:"end,omitzero"`
 	Time time.Time `json:"time,omitzero"`
+	// Needs is what a host must provide to clone the restored data, in the engine's own format: for
+	// PostgreSQL, the tablespaces. It requires FormatHosts. See Instance.CheckedNeeds.
+	Needs string `json:"needs,omitempty"`
 }
 
 // String describes the restore point, to follow "restored from".

@@ -76,7 +76,7 @@ type Instance struct {
 	// Earlier are the last few values that Before had, newest first.
 	Earlier []Place `json:"earlier,omitempty"`
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
-	// look it up only when a pause ends.
+	// look it up when a pause ends, and for a read-only instance that does not replicate.
 	Fork uint64 `json:"fork,omitempty"`
 	// Following is the address of the primary that the instance is configured to replicate from.
 	Following string `json:"following,omitempty"`
@@ -124,7 +124,9 @@ type Instance struct {
 	Blockers []string `json:"blockers,omitempty"`
 	// CannotClone is why OpClone would fail, reported before the service is stopped for the clone.
 	CannotClone string `json:"cannotClone,omitempty"`
-	Drained     bool   `json:"drained,omitempty"`
+	// CheckedNeeds is the RestorePoint.Needs that CannotClone takes into account.
+	CheckedNeeds string `json:"checkedNeeds,omitempty"`
+	Drained      bool   `json:"drained,omitempty"`
 	// Work is a long-running task, such as loading the data. The planner waits for it while it
 	// makes progress. History may be empty in the meantime.
 	Work *Work `json:"work,omitempty"`

@@ -172,7 +172,7 @@ func (m major) whyUndoWouldBlockCommits() string {
 	for _, f := range m.Findings {
 		size = max(size, f.Size)
 	}
-	if lack := describeLackOfClones(m.c, m.Reserve, size); lack != "" {
+	if lack := describeLackOfClones(m.c, m.Reserve, size, ""); lack != "" {
 		return "commits would then lack " + lack + "; repair or add a node, or publish a lower database.durability"
 	}
 	return ""

@@ -43,6 +43,31 @@ func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 	}
 }
 
+func TestRestoreDoesNotFenceUntilAReplicaCanHoldItsTablespaces(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		needs, checked, problem string
+		fences                  bool
+	}{
+		"no tablespaces":              {"", "", "", true},
+		"an old volume is unwritable": {"", "", "read-only", false},
+		"not checked yet":             {"/ts", "", "", false},
+		"checked for another copy":    {"/ts", "/other", "", false},
+		"the check has failed":        {"/ts", "/ts", "read-only", false},
+		"the check has passed":        {"/ts", "/ts", "", true},
+	} {
+		x := backedUp(nil).silent("n3", time.Second).document(func(d *model.Document) {
+			d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
+		}).instance("n1", func(in *instance) { in.CheckedNeeds, in.CannotClone = tt.checked, tt.problem })
+		x.s.Restore = &model.Restore{Phase: model.RestoreReady, Since: t0, Node: "n2", Slot: "db",
+			Restored: &model.RestorePoint{Backup: "b1", Needs: tt.needs}}
+		d := plan.Next(x.s, x.v, t0)
+		if slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveFenceRestore }) != tt.fences {
+			t.Errorf("%s: got %s, waits %s", name, acts(d), waits(d))
+		}
+	}
+}
+
 func TestDemotionChecksTheRepositoryFirst(t *testing.T) {
 	t.Parallel()
 	const prepare = model.OpBackupPrepare

@@ -254,7 +254,7 @@ func (r restore) size() model.Bytes {
 // nil. A cluster that accepts no writes anyway is not kept waiting.
 func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 	c := r.c
-	lack := describeLackOfClones(c, r.Node, size)
+	lack := describeLackOfClones(c, r.Node, size, cmp.Or(r.Restored, &model.RestorePoint{}).Needs)
 	if lack == "" || !c.PrimaryService().Instance.Writable {
 		return nil
 	}
@@ -263,14 +263,20 @@ func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 }
 
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
-// nodes had to clone data of the given size from source. It returns "" if there would be enough.
-func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
+// nodes had to clone data with the given size and RestorePoint.Needs from source. It returns "" if
+// there would be enough.
+func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Bytes, needs string) string {
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
-		switch d := c.ServiceOn(n).Instance.Detail; {
+		in := c.ServiceOn(n).Instance
+		switch d := in.Detail; {
 		case n.ID() == source || !n.Settings.Synchronous():
 		case !n.View.Reachable:
 			causes += "; " + n.Name() + " is unreachable"
+		case in.CannotClone != "":
+			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
+		case needs != "" && in.CheckedNeeds != needs:
+			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data"
 		case d != nil && d.CloneSpace != nil && *d.CloneSpace < size:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
 				n.Name(), size.Human(), d.CloneSpace.Human())

@@ -291,6 +291,9 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 		if err == nil {
 			err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
 		}
+		if err == nil && w.r.replicatedState().Format < model.FormatHosts {
+			out.Restored.Needs = ""
+		}
 	case model.OpRestoreActivate:
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil { // the copy may have taken hours
 			setAside, err = w.activateRestore(ctx, job)

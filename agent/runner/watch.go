@@ -186,6 +186,11 @@ func isQuiet(before, now model.Instance) bool {
 	return before.Healthy && now.Healthy && now.History != "" && before.Place() == now.Place()
 }
 
+// isDetached reports whether a responsive database neither accepts nor receives writes.
+func isDetached(in model.Instance) bool {
+	return in.Running && in.Version != "" && in.History != "" && in.Unobservable == "" && !in.Writable && !in.Streaming
+}
+
 // unitEvery is how often the service manager is asked about a service that is running normally.
 const unitEvery = 5 * time.Second
 
@@ -280,7 +285,7 @@ func (w *watcher) describeUnobservable(err error) model.Instance {
 	in.Running, in.Unobservable, in.Reason = true, err.Error(), "the agent cannot read the server's status: "+err.Error()
 	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
 	in.Work, in.Detail, in.Refuses, in.Unsaved, in.LastError = nil, nil, "", "", ""
-	in.Membership, in.Upkeep, in.CannotClone = nil, nil, ""
+	in.Membership, in.Upkeep, in.CannotClone, in.CheckedNeeds = nil, nil, "", ""
 	if w.promotions.Load() != w.promotionsSeen && !in.Writable {
 		in.Role, in.Fenced, in.Following = "", false, "" // it may be the primary by now
 	}
@@ -299,7 +304,7 @@ func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 	if err != nil || i.Running && i.Version == "" {
 		if time.Since(w.replied) >= objectionLifetime {
 			last.Blockers, last.CannotClone, last.Upkeep = i.Blockers, i.CannotClone, i.Upkeep
-			last.Refuses, last.MayAccept = i.Refuses, i.MayAccept
+			last.Refuses, last.MayAccept, last.CheckedNeeds = i.Refuses, i.MayAccept, i.CheckedNeeds
 		}
 		last.Running, last.Healthy, last.Streaming, last.Replicas = false, false, false, nil
 		last.Reason, last.Work, last.LastError = i.Reason, i.Work, i.LastError
@@ -434,6 +439,9 @@ func (w *watcher) callStatus(ctx context.Context) (model.Instance, error) {
 		i, err := w.svc.Engine.Status(asked)
 		if err == nil {
 			dbhooks.Show(asked, w.svc.Engine, &i)
+		}
+		if finder, ok := w.svc.Engine.(dbhooks.ForkFinder); ok && err == nil && isDetached(i) {
+			i.Fork, _ = finder.ForkPosition(asked) // 0 means unknown
 		}
 		got <- statusReply{i, err}
 	}()

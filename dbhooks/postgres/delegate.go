@@ -83,7 +83,12 @@ func (e *Engine) Timelines(ctx context.Context) ([]model.Branch, error) {
 // ClusterInfoChanged applies a new dbhooks.ClusterInfo: it permits manual starts during a pause,
 // forbids them afterwards, and sets the node's apply delay.
 func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
-	return e.server.ClusterInfoChanged(ctx)
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	e.restoreNeeds.Store(cluster.RestoreNeeds)
+	return e.server.ClusterInfoChanged(ctx, cluster)
 }
 
 // Command prepares a start that accepts no writes. An empty directory gets a placeholder database.

@@ -61,6 +61,7 @@ type Engine struct {
 	differs      locked.Value[[]string] // what would differ after a switchover
 	tendWarnings locked.Value[[]string]
 	advice       locked.Value[[]string]
+	restoreNeeds locked.Value[string] // from the ClusterInfo
 	tls          locked.Value[*model.TLSStatus]
 }
 

@@ -148,6 +148,9 @@ func fromState(s model.State, self model.NodeID, service string) dbhooks.Cluster
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
 	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()
+	if r := s.Restore; r.In(model.RestoreReady) && r.Restored != nil {
+		info.RestoreNeeds = r.Restored.Needs
+	}
 	if s.Rollout.Open() && len(s.Rollout.Passages) > 1 {
 		for node, update := range s.Rollout.Passages {
 			if p, placed := s.Topology.Find(node, update.Service); placed {

@@ -110,6 +110,14 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePo
 			record.Volumes = append(record.Volumes, [2]string{v.Link, v.Dir})
 		}
 	}
+	recovered, err := datadir.VolumesOf(c.dirs.Data()) // it may also create one
+	if err != nil {
+		return point, err
+	}
+	for i, v := range recovered {
+		recovered[i].Dir = datadir.SpareOrigin(v.Dir, restoreSuffix)
+	}
+	point.Needs = recovered.ListTablespaces()
 	return point, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, record)
 }
 

@@ -93,8 +93,8 @@ func (d *Dir) CloneSpace(data string) *model.Bytes {
 	dirs := slices.DeleteFunc(d.UsedVolumes(), func(dir string) bool {
 		return !fsutil.Exists(dir) || files.Same(dir, filepath.Join(data, wal.DirName))
 	})
-	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
-		dirs = append(dirs, filepath.Join(data, TablespaceLinks, oid))
+	for _, v := range tablespaces(data) {
+		dirs = append(dirs, v.Dir)
 	}
 	var total model.Bytes
 	seen := map[uint64]bool{}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -20,19 +21,24 @@ import (
 // CheckMounted fails if a volume's disk is not mounted. The database then only seems damaged, and a
 // copy would be written to the wrong disk, where a later mount hides it.
 func (vs Volumes) CheckMounted() error {
+	fstab, _ := os.ReadFile("/etc/fstab") // without it, no disk is expected
+	return vs.checkMounted(string(fstab), "/proc/self/mountinfo")
+}
+
+func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 	var missing []string
-	if fstab, err := os.ReadFile("/etc/fstab"); err == nil && runtime.GOOS == "linux" {
-		mountinfo, err := os.ReadFile("/proc/self/mountinfo")
-		if err != nil {
-			return fmt.Errorf("cannot check that the database's disks are mounted: %w", err)
-		}
-		missing = unmounted(string(fstab), string(mountinfo))
+	// If mountinfo is unreadable, any disk may be missing, except under a volume that has its files.
+	mountinfo, unreadable := os.ReadFile(mountinfoPath)
+	if runtime.GOOS == "linux" {
+		missing = unmounted(fstab, string(mountinfo))
 	}
-	walDir := Volume{wal.DirName, filepath.Join(vs.Data(), wal.DirName)}
+	walDir := walVolume(vs.Data())
 	for _, v := range append(Volumes{walDir}, vs...) {
-		if dir := v.missingDisk(missing); dir != "" {
-			return fmt.Errorf("%s is not mounted; mount it and restart the agent. If the disk is lost, remove it "+
-				"from /etc/fstab; a replica can then be re-cloned onto the disk that holds %s", dir, filepath.Dir(dir))
+		if dir := v.missingDisk(missing); dir != "" && unreadable != nil {
+			return fmt.Errorf("cannot check that %s is mounted: %w", dir, unreadable)
+		} else if dir != "" {
+			return fmt.Errorf("%s is not mounted; mount it and restart the agent. If a replica's disk is lost, "+
+				"replace it or remove it from /etc/fstab, and run `ferryman reinit`", dir)
 		}
 	}
 	if belongsToAnotherUser(walDir.Dir) && !fsutil.MayWrite(walDir.Dir) {
@@ -44,12 +50,17 @@ func (vs Volumes) CheckMounted() error {
 // CheckMounted is Volumes.CheckMounted for the database in data. Unlike VolumesOf, it includes a
 // tablespace whose link leads nowhere.
 func CheckMounted(data string) error {
-	vs := Volumes{{Dir: data}}
-	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
-		link := filepath.Join(TablespaceLinks, oid)
-		vs = append(vs, Volume{link, filepath.Join(data, link)})
+	return append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted()
+}
+
+// CheckReplicaMounts fails for a replica that must not start, because its replay would write to
+// the wrong disk.
+func (d *Dir) CheckReplicaMounts(st State) error {
+	data, err := d.Path()
+	if err != nil || st.Primary || st.From == "" {
+		return err
 	}
-	return vs.CheckMounted()
+	return CheckMounted(data)
 }
 
 // missingDisk returns the one of the unmounted directories that should hold v, or "". If v has its
@@ -98,7 +109,8 @@ func unmounted(fstab, mountinfo string) (dirs []string) {
 		if mounted[dir] || dir == files.UnescapeMountPath(f[0]) { // resolving it could hang, as on NFS
 			continue
 		}
-		if real, _ := filepath.EvalSymlinks(dir); !mounted[real] {
+		// ProtectHome hides a mount point together with its mount.
+		if real, err := filepath.EvalSymlinks(dir); !mounted[real] && !errors.Is(err, fs.ErrPermission) {
 			dirs = append(dirs, dir)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -64,6 +65,46 @@ func TestMissingDisk(t *testing.T) {
 		if got := (Volume{Dir: filepath.Join(root, dir)}).missingDisk([]string{disk}); got != want {
 			t.Errorf("%s: got %q, want %q", dir, got, want)
 		}
+	}
+}
+
+func TestUnreadableMountinfoMattersOnlyForAnEmptyVolume(t *testing.T) {
+	root := t.TempDir()
+	plant(t, root, "data/PG_VERSION", "data/pg_wal/"+firstSegment, "ts/.keep")
+	vs, fstab := Volumes{{Dir: root + "/data"}, {"pg_tblspc/7", root + "/ts"}}, "/dev/d "+root+" xfs"
+	if err := vs[:1].checkMounted(fstab, root+"/absent"); err != nil {
+		t.Errorf("volumes with files: %v", err)
+	}
+	if err := vs.checkMounted(fstab, root+"/absent"); runtime.GOOS == "linux" && !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("an empty volume: got %v, want the error from mountinfo", err)
+	}
+}
+
+func TestWhyCloneWouldFail(t *testing.T) {
+	root := t.TempDir()
+	data, impossible := root+"/data", root+"/file/ts" // not even root can create that
+	plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/1", "file")
+	if err := os.Symlink(root+"/gone", data+"/pg_tblspc/8"); err != nil {
+		t.Fatal(err)
+	}
+	for v, fails := range map[Volume]bool{
+		{"pg_tblspc/9", root + "/new dir/ts"}: false,
+		{"pg_tblspc/7", impossible}:           false, // it has another location on this host
+		{"pg_tblspc/8", impossible}:           true,
+		{"pg_tblspc/9", impossible}:           true,
+	} {
+		got := WhyCloneWouldFail(data, Volumes{{Dir: "/data"}, v}.ListTablespaces())
+		if (got != "") != fails || fails && !strings.Contains(got, impossible) {
+			t.Errorf("%v: got %q", v, got)
+		}
+	}
+}
+
+func TestEmptyTablespaceIsReported(t *testing.T) {
+	data := t.TempDir()
+	plant(t, data, "PG_VERSION", "pg_tblspc/7/PG_15_1/1", "pg_tblspc/8/lost+found/x")
+	if got := VolumeWarnings(data); len(got) != 1 || !strings.Contains(got[0], "pg_tblspc/8 has lost its files") {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
-	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/model"
 )
 
@@ -59,11 +58,10 @@ func MoveAside(data, suffix string) (dirs []string, err error) {
 
 // HasExternalTablespace reports whether a tablespace is outside the data directory.
 func HasExternalTablespace(data string) bool {
-	links := filepath.Join(data, TablespaceLinks)
-	data, _ = filepath.EvalSymlinks(data) // it resolves if it has links
-	return slices.ContainsFunc(fsutil.Entries(links), func(oid string) bool {
-		dir, err := filepath.EvalSymlinks(filepath.Join(links, oid))
-		return err == nil && !strings.HasPrefix(dir, data+"/")
+	resolved, _ := filepath.EvalSymlinks(data) // it resolves if it has tablespaces
+	return slices.ContainsFunc(tablespaces(data), func(v Volume) bool {
+		dir, err := filepath.EvalSymlinks(v.Dir)
+		return err == nil && !strings.HasPrefix(dir, resolved+"/")
 	})
 }
 
@@ -110,37 +108,6 @@ func (d *Dir) UseVolumes(vs Volumes) error {
 		return nil
 	}
 	return fsutil.EnsureFile(filepath.Join(d.cfg.Dir, volumesName), []byte(strings.Join(all, "\n")+"\n"))
-}
-
-func (v Volume) describeUnwritable() string {
-	how := "run `sudo ferryman setup` and restart the agent"
-	if v.OID() != "" {
-		how = "add that directory to database.tablespace_dirs, " + how
-	}
-	if belongsToAnotherUser(v.Dir) {
-		how = "mount its disk if that is missing, make the database's user its owner, " + how
-	}
-	return fmt.Sprintf("the agent has no permission to write to %s; %s", v.Dir, how)
-}
-
-// VolumeWarnings returns a warning for each linked volume that UseVolumes would refuse. It does not
-// resolve the links, because the agent's unit may hide their targets.
-func VolumeWarnings(data string) (all []string) {
-	if err := CheckMounted(data); err != nil {
-		return []string{err.Error()}
-	}
-	links := []string{wal.DirName}
-	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
-		links = append(links, filepath.Join(TablespaceLinks, oid))
-	}
-	for _, link := range links {
-		path := filepath.Join(data, link)
-		if dir, err := os.Readlink(path); err == nil && !fsutil.MayWrite(path) {
-			all = append(all, "this node could be neither rewound nor re-cloned: "+
-				Volume{link, dir}.describeUnwritable())
-		}
-	}
-	return all
 }
 
 // Spares returns the directories with the given prefix, such as preserved data, that are kept

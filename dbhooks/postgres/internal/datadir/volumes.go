@@ -58,15 +58,25 @@ func VolumesOf(data string) (Volumes, error) {
 				"itself, pg_wal or tablespaces", path)
 		}
 	}
-	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
-		link := filepath.Join(TablespaceLinks, oid)
-		path := filepath.Join(data, link)
-		if dir, err := filepath.EvalSymlinks(path); err == nil && fsutil.IsLink(path) {
-			all = append(all, Volume{link, dir})
+	for _, v := range tablespaces(data) {
+		if dir, err := filepath.EvalSymlinks(v.Dir); err == nil && fsutil.IsLink(v.Dir) {
+			all = append(all, Volume{v.Link, dir})
 		}
 	}
 	return all, nil
 }
+
+// tablespaces returns the entries of pg_tblspc unresolved, so it includes links that lead nowhere.
+func tablespaces(data string) (all Volumes) {
+	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
+		link := filepath.Join(TablespaceLinks, oid)
+		all = append(all, Volume{link, filepath.Join(data, link)})
+	}
+	return all
+}
+
+// walVolume returns pg_wal unresolved, whether or not it is separate.
+func walVolume(data string) Volume { return Volume{wal.DirName, filepath.Join(data, wal.DirName)} }
 
 func (vs Volumes) Data() string { return vs[0].Dir }
 

@@ -148,6 +148,9 @@ func (k *Checker) CheckPromotionFromDisk(
 		if _, err := st.Promote(args.Epoch); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
+		if err := k.data.CheckReplicaMounts(st); err != nil {
+			result.Blockers = append(result.Blockers, err.Error())
+		}
 		if !args.Alone {
 			result.Blockers = append(result.Blockers, postmaster.ErrNotRunning.Error())
 		}

@@ -94,11 +94,7 @@ func (c *Controller) prepareManualStart(
 
 // ClusterInfoChanged applies a new dbhooks.ClusterInfo: it permits manual starts during a pause,
 // forbids them afterwards, and sets the node's apply delay.
-func (c *Controller) ClusterInfoChanged(ctx context.Context) error {
-	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
-	if err != nil {
-		return err
-	}
+func (c *Controller) ClusterInfoChanged(ctx context.Context, cluster dbhooks.ClusterInfo) error {
 	if !cluster.Paused {
 		return c.RefreshFiles(ctx, false)
 	}

@@ -46,11 +46,11 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 		return dbhooks.Command{}, err
 	}
 	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
+	if err == nil && !cluster.Paused {
+		err = c.data.CheckReplicaMounts(st)
+	}
 	if err == nil {
 		err = c.removeLeftovers(data)
-	}
-	if err == nil && !st.Primary && st.From != "" && !cluster.Paused {
-		err = datadir.CheckMounted(data) // replay would write to the wrong disk
 	}
 	c.pinNames(ctx, st)
 	var options []conf.Setting
