@@ -132,6 +132,13 @@ func TestElectedPrimaryWithoutARecordedPromotion(t *testing.T) {
 	}
 	unfenced := chosen().did(model.OpUnfence, "n1", func(st *step) { st.Args.Epoch = 3 }).
 		instance("n1", func(in *instance) { in.Role, in.Writable, in.Epoch = model.RolePrimary, true, 2 })
+	failedSwitchovers := func(fork uint64) *sit {
+		x := unreported("n2").instance("n1", at("h", 75)).instance("n2", func(in *instance) { at("next", 80)(in); in.Fork = fork })
+		for range 3 {
+			x.failed(model.OpVerify, "n2", ago(time.Minute))
+		}
+		return x
+	}
 	const promotes = "promote n1 epoch 3"
 	try(t, []row{
 		{"a primary that wrote after an unreported promotion is promoted", unreported("n1").instance("n1", at("next", 72)).instance("n2", at("h", 75)),
@@ -139,6 +146,9 @@ func TestElectedPrimaryWithoutARecordedPromotion(t *testing.T) {
 		{"a replica takes over if the primary has a new history without writes", unreported("n1").instance("n1", at("next", 0)).instance("n2", at("h", 70)).
 			instance("n3", at("h", 70)), "begin-switchover n2", ""},
 		{"a former primary that wrote after an unreported promotion takes over", unreported("n2").instance("n2", at("next", 72)), "begin-switchover n2", ""},
+		{"failed switchovers do not prove a fork", failedSwitchovers(0), "begin-switchover n2", ""},
+		{"a history that has all of the primary's writes is tried again", failedSwitchovers(75), "begin-switchover n2", ""},
+		{"a history that forked earlier is given up", failedSwitchovers(74), promotes, ""},
 		{"a replica on an unknown history is ignored", unreported("n3").instance("n2", at("next", 72)), promotes, ""},
 		{"the primary waits while a node that is ahead is being fenced", chosen().instance("n2", at("h", 75)).
 			open(model.OpFence, "n2", ago(20*time.Second)), "", "comparing"},

@@ -128,6 +128,11 @@ func (n *simNode) status() model.NodeStatus {
 	if d.running {
 		in.Version = d.launched.Version
 	}
+	if d.running && !d.writable && !d.streaming {
+		for _, end := range d.past {
+			in.Fork = max(in.Fork, uint64(end))
+		}
+	}
 	started, source := "", d.streamedFrom
 	if d.begun {
 		started = fmt.Sprint(d.start)

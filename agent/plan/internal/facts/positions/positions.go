@@ -43,7 +43,8 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 		svc := c.ServiceOn(promoted)
 		// An engine that does not keep its history on disk invents one at every start.
 		wrote := in.Position > c.Steps.UnreportedPromotionPoint(last)
-		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote) && !forkedBefore(c, last, own)
+		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote) &&
+			!forkedBefore(c, last, svc.Instance.Fork, own)
 	}
 	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
@@ -51,13 +52,12 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	})
 }
 
-// forkedBefore reports whether an unreported promotion left the primary's history before own, so
-// that no switchover to its node can succeed. The step has only a lower bound of that point, so
-// the switchovers must have failed too.
-func forkedBefore(c *facts.Cluster, promotion *model.Step, own model.Instance) bool {
+// forkedBefore reports whether an unreported promotion left the primary's history at fork, before
+// own, and switchovers to its node have failed accordingly. Failures alone may be timeouts.
+func forkedBefore(c *facts.Cluster, promotion *model.Step, fork uint64, own model.Instance) bool {
 	checks := c.Steps.Attempts(promotion.Node, promotion.Service, model.OpVerify, promotion.ID)
 	failed := facts.Tally(checks, func(st model.Step) bool { return !st.Open() && st.Outcome.Status == model.StatusFailed })
-	return failed >= facts.MaxAttempts && own.History == promotion.Args.History && own.Position > promotion.Args.Position
+	return failed >= facts.MaxAttempts && own.History == promotion.Args.History && fork > 0 && own.Position > fork
 }
 
 // IsAhead reports whether a has more of this cluster's writes than b.
