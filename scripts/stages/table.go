@@ -237,7 +237,7 @@ var table = []stage{
 	{name: "PostgreSQL mixed restores", covers: postgresCode + backupCode, suite: e2ePostgres, needs: "agent",
 		tests: "PostgreSQLSeededRestores", env: "FERRYMAN_ACTIONS=change,drop-database:1,restore:1,drill:1,expire:2,outage:9"},
 	{name: "PostgreSQL setups on hosts", covers: postgresCode + hostCode, suite: postgresHosts, split: true,
-		tests: "PostgreSQLGuide QuickStartAdoptsPostgreSQL QuickStartKeepsVolumes " +
+		tests: "PostgreSQLGuide QuickStartAdoptsPostgreSQL QuickStartKeepsVolumes AdoptedPostgreSQLGoesToProduction " +
 			"PostgreSQLIsAdoptedOnHosts CustomPostgreSQLClusterIsAdopted " +
 			"PostgreSQLLayoutsOnHosts PostgreSQLUnitStartsReadOnly HooksOnHosts TwoClustersAreHandedBack HandBackIsInterrupted"},
 	{name: "PostgreSQL moves from Patroni", covers: postgresCode + "patroni", suite: postgresHosts,

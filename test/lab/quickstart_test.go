@@ -95,6 +95,32 @@ func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
 	}
 }
 
+// Only n1 lists the tablespace's directory, as when an operator forgets the flag on the others.
+func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
+	s := newPostgresCluster(t)
+	create := productionPage(t, "On each host")
+	s.installPackages(t, create[0])
+	s.mustSQL(t, "n1", "create table kept (n int)", "alter system set listen_addresses = '*'")
+	s.onAll(t, "install -d -o postgres /shared/backups /srv/ts; systemctl restart postgresql@15-main")
+	s.quickStart(t, strings.TrimSpace(create[1])+" --adopt --tablespace /srv/ts", joinByPage(t))
+	s.runBlock(t, "n2", quickRollouts+"\n"+create[3]+"\n"+productionPage(t, "On any one host")[0])
+	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+
+	s.runBlock(t, "n2", "ferryman switchover n1 --yes")
+	s.mustSQL(t, "n1", "create tablespace ts location '/srv/ts'", "create table dropped tablespace ts as select 7")
+	backup := s.run(t, "n2", "ferryman backups create 2>/dev/null")
+	s.mustSQL(t, "n1", "drop table dropped", "drop tablespace ts")
+	s.awaitOutputOnAll(t, "ls /srv/ts", "")
+	s.runBlock(t, "n2", "ferryman restore --node n1 --yes --no-wait --to "+backup)
+	s.awaitOutput(t, "n2", "status", `n2\s+cannot\s+be\s+re-cloned`)
+	s.mustSQL(t, "n1", "insert into kept values (1)") // commits go on meanwhile
+	for _, host := range labHosts[1:] {
+		s.runBlock(t, host, "echo 'database: {tablespace_dirs: /srv/ts}' >/etc/ferryman/agent.d/ts.yaml; "+
+			"ferryman setup; systemctl restart ferryman")
+	}
+	s.awaitOutputOnAll(t, localPsql+"'table dropped'", "7")
+}
+
 func TestQuickStartKeepsVolumes(t *testing.T) {
 	s := newPostgresCluster(t)
 	create := quickStartPage(t, "Create a cluster")
