@@ -79,5 +79,9 @@ func (e *Engine) configure(ctx context.Context, args model.Args) (model.Result, 
 		" and coalesce(lower(name), '') not in "+session.Respelled+
 		" and setting is distinct from "+session.Literal(conf.InterlockValue)+"))", &result.RestartNeeded)
 	result.RestartNeeded = result.RestartNeeded || e.settings.CheckRunning(ctx, c, args.Parameters) != nil
+	if err == nil && !result.RestartNeeded && conf.EnablesArchiving(args.Parameters) {
+		err = c.Query(ctx, "select to_json(source = 'default') from pg_settings where name = 'archive_mode'",
+			&result.RestartNeeded)
+	}
 	return result, err
 }
