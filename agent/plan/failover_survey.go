@@ -98,7 +98,7 @@ func (f failover) outgrewAnswer(n upgrade.Node) bool {
 	}
 	return !slices.ContainsFunc(f.c.State.Survey(), func(answer model.Held) bool {
 		avoided := f.Cause != "" && answer.Node == f.From
-		return !avoided && (answer.History != in.History || answer.Position >= in.Position)
+		return !avoided && answer.History != "" && !positions.IsAhead(f.c, in, positions.InstanceAt(answer.Place()))
 	})
 }
 
