@@ -153,7 +153,9 @@ func pauseForGood(c *cobra.Command, k cli.Console, b *setup.HandBack, force bool
 			return err
 		}
 		// Refuse while writes are down, because after the freeze no agent would repair the primary.
-		if r, err := client.ReportNow(ctx); err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
+		if r, err := client.Report(ctx); errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable) {
+			return err
+		} else if err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
 			if w := r.AssessWrites(); w.Status == model.WritesUnavailable && w.Code != model.CodeReadOnlyDefault {
 				return fmt.Errorf("%w: writes are unavailable: %s; let Ferryman repair the cluster first",
 					model.ErrRefused, w.Reason)

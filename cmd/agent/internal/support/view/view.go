@@ -69,7 +69,10 @@ func (v *Viewer) Show(c *cobra.Command, p Page) error {
 		return v.API.show(c, v, p)
 	}
 	if v.Watch {
-		return v.With(c, func(client *rpc.ControlClient) error { return v.follow(c, p, client.ReportNow) })
+		return v.With(c, func(client *rpc.ControlClient) error {
+			client.AwaitLeader = !p.Immediate
+			return v.follow(c, p, client.Report)
+		})
 	}
 	return v.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 		client.AwaitLeader = !p.Immediate
@@ -108,6 +111,8 @@ func (v *Viewer) follow(c *cobra.Command, p Page, report reporter) error {
 	for first := true; ; {
 		r, err := v.ask(ctx, report)
 		switch {
+		case first && (errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable)) && v.API.URL == "":
+			return err // also if --timeout has ended the wait for a leader
 		case ctx.Err() != nil:
 		case err != nil && first && !errors.As(err, new(noCurrentReport)):
 			return err
