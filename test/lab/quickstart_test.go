@@ -101,7 +101,10 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	create := productionPage(t, "On each host")
 	s.installPackages(t, create[0])
 	s.mustSQL(t, "n1", "create table kept (n int)", "alter system set listen_addresses = '*'")
-	s.onAll(t, "install -d -o postgres /shared/backups /srv/ts; systemctl restart postgresql@15-main")
+	s.onAll(t, "install -d -o postgres /shared/backups /srv/ts")
+	// The lab's overlay file system cannot rename the image's directories, so they are copied.
+	s.runBlock(t, "n1", "systemctl stop postgresql@15-main; cd /var/lib/postgresql/15; "+
+		"cp -a main copy; rm -r main; mv copy main; systemctl start postgresql@15-main")
 	s.quickStart(t, strings.TrimSpace(create[1])+" --adopt --tablespace /srv/ts", joinByPage(t))
 	s.runBlock(t, "n2", quickRollouts+"\n"+create[3]+"\n"+productionPage(t, "On any one host")[0])
 	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
