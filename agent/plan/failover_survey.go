@@ -92,7 +92,7 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 func (f failover) outgrewAnswer(n upgrade.Node) bool {
 	asked := f.c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
 	in, live := f.c.LiveInstance(n)
-	if !live || n.ID() == f.From || !asked.AnyDone() || len(asked) >= facts.MaxAttempts ||
+	if !live || in.History == "" || n.ID() == f.From || !asked.AnyDone() || len(asked) >= facts.MaxAttempts ||
 		!f.c.Steps.ReportedSince(asked.LastDone()) {
 		return false
 	}

@@ -170,8 +170,23 @@ func NextHistory(tx *txn.Tx, h string) {
 			tx.State.Histories = append(txn.Newest(tx.State.Histories, KeepHistories-1), p.Before)
 		}
 		p.Before = p.History
+	} else if initial := initialHistory(tx); p.Before == "" && h != "" && initial != h {
+		p.Before = initial
 	}
 	p.History = h
+}
+
+// initialHistory returns the history from which the primary was first promoted in its epoch, or "".
+// A crash can take it back there, and that history must not look new then. It is not recorded while
+// nodes are superseded, because they may have discarded writes on it.
+func initialHistory(tx *txn.Tx) string {
+	s := &tx.State
+	for _, st := range s.Ledger {
+		if st.Op == model.OpPromote && st.Args.Epoch == s.Primary.Epoch && len(s.Superseded) == 0 && s.Format >= model.FormatCauses {
+			return st.Args.History
+		}
+	}
+	return ""
 }
 
 // SupersedeAllBut marks the data of all other nodes, and the timelines that led to them, as

@@ -234,11 +234,6 @@ func recordPromotion(tx *txn.Tx, st model.Step) {
 	if tx.State.Restore.In(model.RestoreStarting) {
 		backups.FinishRestore(tx, "")
 	}
-	// A crash can take the first primary back to its initial history, which must not look new then.
-	if from := st.Args.History; p.History == "" && p.Before == "" && from != st.Outcome.Result.History &&
-		len(tx.State.Superseded) == 0 && tx.State.Format >= model.FormatCauses {
-		tx.State.Primary.Before = from
-	}
 	if st.Outcome.Result.History != p.History {
 		primary.NextHistory(tx, st.Outcome.Result.History)
 	}
