@@ -71,7 +71,13 @@ func (v *Viewer) Show(c *cobra.Command, p Page) error {
 	if v.Watch {
 		return v.With(c, func(client *rpc.ControlClient) error {
 			client.AwaitLeader = !p.Immediate
-			return v.follow(c, p, client.Report)
+			// Outlast an election, because the watch ends if its first request fails.
+			ctx, cancel := context.WithTimeout(c.Context(), min(v.Timeout, cli.DefaultTimeout))
+			defer cancel()
+			if _, err := client.Report(ctx); errors.Is(err, model.ErrNotLeader) {
+				return err
+			}
+			return v.follow(c, p, client.ReportNow)
 		})
 	}
 	return v.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
@@ -111,8 +117,6 @@ func (v *Viewer) follow(c *cobra.Command, p Page, report reporter) error {
 	for first := true; ; {
 		r, err := v.ask(ctx, report)
 		switch {
-		case first && (errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable)) && v.API.URL == "":
-			return err // also if --timeout has ended the wait for a leader
 		case ctx.Err() != nil:
 		case err != nil && first && !errors.As(err, new(noCurrentReport)):
 			return err
