@@ -76,7 +76,7 @@ type Instance struct {
 	// Earlier are the last few values that Before had, newest first.
 	Earlier []Place `json:"earlier,omitempty"`
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
-	// look it up when a pause ends, and for a read-only instance that does not replicate.
+	// look it up when a pause ends. Engines may also report it for a read-only instance.
 	Fork uint64 `json:"fork,omitempty"`
 	// Following is the address of the primary that the instance is configured to replicate from.
 	Following string `json:"following,omitempty"`

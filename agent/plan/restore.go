@@ -276,7 +276,7 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 		case in.CannotClone != "":
 			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
 		case needs != "" && in.CheckedNeeds != needs:
-			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data"
+			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data" + upgrade.Detail(in.Reason)
 		case d != nil && d.CloneSpace != nil && *d.CloneSpace < size:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
 				n.Name(), size.Human(), d.CloneSpace.Human())

@@ -186,11 +186,6 @@ func isQuiet(before, now model.Instance) bool {
 	return before.Healthy && now.Healthy && now.History != "" && before.Place() == now.Place()
 }
 
-// isDetached reports whether a responsive database neither accepts nor receives writes.
-func isDetached(in model.Instance) bool {
-	return in.Running && in.Version != "" && in.History != "" && in.Unobservable == "" && !in.Writable && !in.Streaming
-}
-
 // unitEvery is how often the service manager is asked about a service that is running normally.
 const unitEvery = 5 * time.Second
 
@@ -439,9 +434,6 @@ func (w *watcher) callStatus(ctx context.Context) (model.Instance, error) {
 		i, err := w.svc.Engine.Status(asked)
 		if err == nil {
 			dbhooks.Show(asked, w.svc.Engine, &i)
-		}
-		if finder, ok := w.svc.Engine.(dbhooks.ForkFinder); ok && err == nil && isDetached(i) {
-			i.Fork, _ = finder.ForkPosition(asked) // 0 means unknown
 		}
 		got <- statusReply{i, err}
 	}()

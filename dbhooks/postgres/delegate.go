@@ -87,7 +87,7 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.restoreNeeds.Store(cluster.RestoreNeeds)
+	e.cloneCheck.Require(cluster.RestoreNeeds)
 	return e.server.ClusterInfoChanged(ctx, cluster)
 }
 

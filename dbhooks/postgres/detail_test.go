@@ -115,4 +115,8 @@ func TestBlockedReplayIsReported(t *testing.T) {
 	if got := replica.ask("select count(*) from kv"); got != "2" {
 		t.Errorf("rows: got %s, want 2", got)
 	}
+	replica.must(model.OpFence, model.Args{Epoch: 2})
+	<-replica.ended
+	replica.start()
+	replica.until("the fork position is reported", func(in model.Instance) bool { return in.Running && in.Fork == final.Position })
 }

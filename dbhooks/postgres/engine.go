@@ -53,15 +53,15 @@ type Engine struct {
 	major       *major.Manager
 	reserve     *reserve.Manager
 
-	probe    datadir.Probe
-	crashes  monitor.CrashLoop
-	upkeep   upkeep
-	sentinel reserve.Sentinel
+	probe      datadir.Probe
+	cloneCheck datadir.CloneCheck
+	crashes    monitor.CrashLoop
+	upkeep     upkeep
+	sentinel   reserve.Sentinel
 
 	differs      locked.Value[[]string] // what would differ after a switchover
 	tendWarnings locked.Value[[]string]
 	advice       locked.Value[[]string]
-	restoreNeeds locked.Value[string] // from the ClusterInfo
 	tls          locked.Value[*model.TLSStatus]
 }
 

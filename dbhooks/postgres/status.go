@@ -67,9 +67,11 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	if out.Detail != nil {
 		out.Detail.CloneSpace = e.data.CloneSpace(data)
 	}
-	out.CheckedNeeds = e.restoreNeeds.Load()
-	out.CannotClone = datadir.WhyCloneWouldFail(data, out.CheckedNeeds)
+	out.CheckedNeeds, out.CannotClone = e.cloneCheck.Result()
 	if !out.Writable && !out.Streaming {
+		if out.Detail != nil {
+			out.Fork = e.data.TimelineStart(out.Detail.Timeline)
+		}
 		if targets, _ := e.data.RequestedTargets(data); len(targets) > 0 { // StartProblem reports unreadable files
 			out.RecoveryTarget = targets[0].String()
 		}

@@ -32,8 +32,8 @@ type upkeep struct {
 	advisedAt    string // the start of the server for which advice was last updated
 }
 
-// ProbeDisk checks that the disks accept writes, for Status to report. The agent calls it once a
-// second, apart from Tend, which may itself be stuck on the disk.
+// ProbeDisk checks that the disks accept writes and could hold a clone, for Status to report. The
+// agent calls it once a second, apart from Tend, which may itself be stuck on the disk.
 func (e *Engine) ProbeDisk() {
 	if !e.probe.IsDue(time.Now()) {
 		return
@@ -41,6 +41,9 @@ func (e *Engine) ProbeDisk() {
 	st, stateErr := e.data.LoadState()
 	u, upgradeErr := e.data.LoadUpgrade()
 	data, err := e.data.Path()
+	if err == nil {
+		defer e.cloneCheck.Run(data, time.Now()) // last, so that a hung disk is still reported
+	}
 	if cmp.Or(stateErr, upgradeErr, err) != nil || st.Epoch == 0 || u.Holds() || u.Stage == datadir.UpgradeReserve {
 		e.probe.Forget()
 		return

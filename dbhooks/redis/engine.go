@@ -289,7 +289,7 @@ func (e *Engine) SendAway(ctx context.Context) error {
 // ForkPosition implements dbhooks.ForkFinder.
 func (e *Engine) ForkPosition(ctx context.Context) (position uint64, err error) {
 	err = e.server.WhileRunning(ctx, func(_ *local.Conn, in info.Fields) error {
-		position = max(in.Number("second_repl_offset"), 1) - 1
+		position = in.Fork()
 		return nil
 	})
 	return position, err

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
@@ -80,23 +81,32 @@ func TestUnreadableMountinfoMattersOnlyForAnEmptyVolume(t *testing.T) {
 	}
 }
 
-func TestWhyCloneWouldFail(t *testing.T) {
+func TestCloneCheck(t *testing.T) {
 	root := t.TempDir()
 	data, impossible := root+"/data", root+"/file/ts" // not even root can create that
-	plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/1", "file")
-	if err := os.Symlink(root+"/gone", data+"/pg_tblspc/8"); err != nil {
+	plant(t, root, "data/PG_VERSION", "data/pg_tblspc/.keep", "ts/PG_15_1/1", "file")
+	if err := errors.Join(os.Symlink(root+"/ts", data+"/pg_tblspc/7"), os.Symlink(root+"/gone", data+"/pg_tblspc/8")); err != nil {
 		t.Fatal(err)
 	}
+	var check CloneCheck
 	for v, fails := range map[Volume]bool{
 		{"pg_tblspc/9", root + "/new dir/ts"}: false,
 		{"pg_tblspc/7", impossible}:           false, // it has another location on this host
 		{"pg_tblspc/8", impossible}:           true,
 		{"pg_tblspc/9", impossible}:           true,
 	} {
-		got := WhyCloneWouldFail(data, Volumes{{Dir: "/data"}, v}.ListTablespaces())
-		if (got != "") != fails || fails && !strings.Contains(got, impossible) {
-			t.Errorf("%v: got %q", v, got)
+		needs := Volumes{{Dir: "/data"}, v}.ListTablespaces()
+		check.Require(needs)
+		check.Run(data, time.Now())
+		if checked, got := check.Result(); checked != needs || (got != "") != fails || fails && !strings.Contains(got, impossible) {
+			t.Errorf("%v: got %q for %q", v, got, checked)
 		}
+	}
+	if err := os.Symlink(root+"/gone", data+"/pg_wal"); err != nil {
+		t.Fatal(err)
+	}
+	if got := whyCloneWouldFail(data, ""); !strings.Contains(got, "pg_wal") {
+		t.Errorf("without the WAL's directory: got %q", got)
 	}
 }
 

@@ -25,6 +25,15 @@ func (d *Dir) ForkPosition(ctx context.Context) (uint64, error) {
 	return branches[len(branches)-1].End, err
 }
 
+// TimelineStart returns the LSN at which a timeline forked from its parent, or 0 if it is unknown.
+func (d *Dir) TimelineStart(timeline uint32) uint64 {
+	branches := wal.ParseBranches(d.ReadFile(fmt.Sprintf("%s/%08X.history", wal.DirName, timeline)))
+	if len(branches) == 0 {
+		return 0
+	}
+	return uint64(branches[len(branches)-1].End)
+}
+
 // Timelines returns the promotions that led to this node's data, oldest first, from the timeline
 // history files.
 func (d *Dir) Timelines(ctx context.Context) ([]model.Branch, error) {

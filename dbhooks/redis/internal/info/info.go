@@ -254,3 +254,6 @@ func parsePairs(pairs []string) Fields {
 	}
 	return fields
 }
+
+// Fork returns the offset at which the replication ID last changed, or 0 if it is unknown.
+func (in Fields) Fork() uint64 { return max(in.Number("second_repl_offset"), 1) - 1 }
