@@ -136,6 +136,10 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	if purpose == Update {
 		nodes = ExcuseLaterTiers(c, nodes, n, b.starts...)
 	}
+	// The gates below take the stop of an unhealthy node for free, but n is known to serve.
+	if i := slices.IndexFunc(nodes, func(o upgrade.Node) bool { return o.ID() == node }); i >= 0 && n.View.Reachable {
+		n.Down, nodes[i].Down = "", ""
+	}
 	gate := upgrade.Budget(c.Policy.MaxUnavailable, model.PartDatabase, nodes, nil, node)
 	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))
 }
