@@ -18,6 +18,7 @@ type Requirements struct {
 		OID      string      `json:"oid"`
 		Location string      `json:"location"` // not absolute if inside the data directory
 		Size     model.Bytes `json:"size"`
+		Lost     bool        `json:"lost"` // its directory is missing or empty
 	} `json:"tablespaces"`
 }
 
@@ -30,8 +31,8 @@ const RequirementsQuery = `select json_build_object(
 		union select setting from pg_settings where starts_with(name, 'lc_')
 			and starts_with(sourcefile, current_setting('data_directory') || '/')) t),
 	'tablespaces', (select json_agg(json_build_object('oid', oid::text,
-		'location', pg_tablespace_location(oid), 'size', pg_tablespace_size(oid)))
-		from pg_tablespace))`
+		'location', pg_tablespace_location(oid), 'size', coalesce(size, 0), 'lost', size is null))
+		from pg_tablespace, pg_tablespace_size(oid) size))`
 
 func (n Requirements) size() (all model.Bytes) {
 	for _, t := range n.Tablespaces {
@@ -57,6 +58,10 @@ func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, re
 	here := old.WithoutTablespaces()
 	sizes := map[string]model.Bytes{here[len(here)-1].Dir: datadir.MinCloneWAL}
 	for _, t := range n.Tablespaces {
+		if t.Lost {
+			return nil, fmt.Errorf("the source's tablespace in %s has lost its files; mount its disk there, "+
+				"switch over to an intact node, or drop the tablespace", t.Location)
+		}
 		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID), Dir: data}
 		if filepath.IsAbs(t.Location) {
 			if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related {
