@@ -321,7 +321,7 @@ func (e *Engine) describeStuck(
 		why = e.data.DescribeDamage(st, data)
 	}
 	if p == nil || why != "" {
-		if err := datadir.CheckMounted(data); err != nil {
+		if err := e.data.CheckComplete(data); err != nil {
 			out.Diverged, out.LastError = false, err.Error()
 			return
 		}

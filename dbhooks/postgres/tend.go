@@ -143,11 +143,11 @@ func (e *Engine) tendServer(
 		e.settings.StartProblem(ctx, p.Data) // Status may have had no time left for it
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
-			e.upkeep.overrides = slices.Concat(found, e.targetWarnings(in, p.Data), datadir.VolumeWarnings(p.Data),
+			e.upkeep.overrides = slices.Concat(found, e.targetWarnings(in, p.Data), e.data.VolumeWarnings(p.Data),
 				e.versionWarnings(ctx, in)) // which also caches the version for the next start
 			e.upkeep.audited = time.Now()
 		}
-		err = errors.Join(err, failed)
+		err = errors.Join(err, failed, e.data.RecordTablespaces(p.Data))
 	}
 	checked, failed := e.slots.Tend(ctx, st, c, in, p)
 	if e.slots.FeedsReserve() {

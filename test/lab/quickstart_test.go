@@ -182,6 +182,15 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 	s.awaitOutput(t, "n3", "status", "/srv/late is not mounted")
 	s.run(t, "n3", `systemctl start postgresql@15-main; ! pg_isready && test -z "$(ls /srv/late)" && mount /srv/late`)
 	s.awaitOutputOnAll(t, localPsql+"'table late'", "7")
+
+	// A primary that restarts with an empty tablespace is replaced, although fstab lists no disk.
+	s.mustSQL(t, "n1", "drop table late", "drop tablespace late", "checkpoint", "insert into kept values (102)")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
+	s.runBlock(t, "n1", "mv /srv/ts/PG_* /srv/gone; systemctl kill -s KILL postgresql@15-main")
+	s.awaitOutput(t, "n2", "status", `has\s+lost\s+its\s+files`)
+	s.awaitOutput(t, "n2", "events", `n[23] accepts writes`)
+	s.runBlock(t, "n2", "ferryman reinit n1 --yes")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -47,20 +48,25 @@ func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 	return nil
 }
 
-// CheckMounted is Volumes.CheckMounted for the database in data. Unlike VolumesOf, it includes a
-// tablespace whose link leads nowhere.
-func CheckMounted(data string) error {
-	return append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted()
+// CheckComplete fails if a part of the database in data is missing: its disk is not mounted, or a
+// tablespace has lost its files.
+func (d *Dir) CheckComplete(data string) error {
+	return cmp.Or(append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted(), d.checkTablespaces(data))
 }
 
-// CheckReplicaMounts fails for a replica that must not start, because its replay would write to
-// the wrong disk.
-func (d *Dir) CheckReplicaMounts(st State) error {
+// CheckStartable fails if the server must stay down, because its replay would write to the wrong
+// disk. A primary is held back only for missing tables, and only if another node can take over.
+func (d *Dir) CheckStartable(st State) error {
 	data, err := d.Path()
-	if err != nil || st.Primary || st.From == "" {
+	switch cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir); {
+	case err != nil || cluster.Paused:
 		return err
+	case !st.Primary && (st.From != "" || st.FollowsRemote()):
+		return d.CheckComplete(data)
+	case len(cluster.Members) > 1:
+		return d.checkTablespaces(data)
 	}
-	return CheckMounted(data)
+	return nil
 }
 
 // missingDisk returns the one of the unmounted directories that should hold v, or "". If v has its

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
@@ -110,11 +111,36 @@ func TestCloneCheck(t *testing.T) {
 	}
 }
 
-func TestEmptyTablespaceIsReported(t *testing.T) {
-	data := t.TempDir()
-	plant(t, data, "PG_VERSION", "pg_tblspc/7/PG_15_1/1", "pg_tblspc/8/lost+found/x")
-	if got := VolumeWarnings(data); len(got) != 1 || !strings.Contains(got[0], "pg_tblspc/8 has lost its files") {
-		t.Errorf("got %q", got)
+func TestLostTablespaceKeepsAServerDown(t *testing.T) {
+	replica, primary := State{}, State{}
+	replica.From, primary.Primary = "n1:5432", true
+	pair := dbhooks.ClusterInfo{Members: []string{"n1:5432", "n2:5432"}}
+	for name, tt := range map[string]struct {
+		file    string
+		st      State
+		cluster dbhooks.ClusterInfo
+		refused bool
+	}{
+		"a replica":        {"5/16400", replica, pair, true},
+		"a primary":        {"5/16400", primary, pair, true},
+		"the only node":    {"5/16400", primary, dbhooks.ClusterInfo{}, false},
+		"a pause":          {"5/16400", replica, dbhooks.ClusterInfo{Paused: true}, false},
+		"temporary tables": {"5/t3_16400", replica, pair, false},
+		"temporary files":  {"pgsql_tmp/pgsql_tmp71.0", replica, pair, false},
+	} {
+		root := t.TempDir()
+		d, data := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data"
+		plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1")
+		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), d.CheckStartable(tt.st),
+			os.Rename(data+"/pg_tblspc/7/PG_15_1", root+"/disk"), d.RecordTablespaces(data)); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.CheckStartable(tt.st); (err != nil) != tt.refused {
+			t.Errorf("%s: got %v", name, err)
+		}
+		if err := errors.Join(os.Rename(root+"/disk", data+"/pg_tblspc/7/PG_15_1"), d.CheckStartable(tt.st)); err != nil {
+			t.Errorf("%s, with the disk back: %v", name, err)
+		}
 	}
 }
 

@@ -7,17 +7,10 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
-// VolumeWarnings returns a warning for each linked volume that is empty, or that UseVolumes would
-// refuse. An empty tablespace is not treated as damage: it may be for temporary files only.
-func VolumeWarnings(data string) (all []string) {
-	if err := CheckMounted(data); err != nil {
+// VolumeWarnings returns a warning for each volume that is missing or that UseVolumes would refuse.
+func (d *Dir) VolumeWarnings(data string) (all []string) {
+	if err := d.CheckComplete(data); err != nil {
 		return []string{err.Error()}
-	}
-	for _, v := range tablespaces(data) {
-		if _, err := os.ReadDir(v.Dir); err == nil && !hasDatabaseFiles(v.Dir) {
-			all = append(all, "the tablespace "+v.Dir+" has lost its files; mount its disk, or "+
-				"re-clone this node with `ferryman reinit` (after a switchover if it is the primary)")
-		}
 	}
 	// The links are not resolved, because the agent's unit may hide their targets.
 	for _, v := range append(Volumes{walVolume(data)}, tablespaces(data)...) {

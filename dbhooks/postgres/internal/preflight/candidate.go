@@ -90,7 +90,7 @@ func (k *Checker) switchoverBlockers(
 	if why := k.settings.StartProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)
 	}
-	if err := cmp.Or(control.CheckVersion(data), datadir.CheckMounted(data)); err != nil {
+	if err := cmp.Or(control.CheckVersion(data), k.data.CheckComplete(data)); err != nil {
 		blockers = append(blockers, err.Error())
 	}
 	if why := datadir.DescribeFullDisk(data); why != "" {

@@ -148,7 +148,7 @@ func (k *Checker) CheckPromotionFromDisk(
 		if _, err := st.Promote(args.Epoch); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
-		if err := k.data.CheckReplicaMounts(st); err != nil {
+		if err := k.data.CheckStartable(st); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
 		if !args.Alone {

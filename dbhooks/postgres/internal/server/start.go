@@ -46,8 +46,8 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 		return dbhooks.Command{}, err
 	}
 	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
-	if err == nil && !cluster.Paused {
-		err = c.data.CheckReplicaMounts(st)
+	if err == nil {
+		err = c.data.CheckStartable(st)
 	}
 	if err == nil {
 		err = c.removeLeftovers(data)
