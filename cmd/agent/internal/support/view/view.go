@@ -71,13 +71,7 @@ func (v *Viewer) Show(c *cobra.Command, p Page) error {
 	if v.Watch {
 		return v.With(c, func(client *rpc.ControlClient) error {
 			client.AwaitLeader = !p.Immediate
-			// Outlast an election, because the watch ends if its first request fails.
-			ctx, cancel := context.WithTimeout(c.Context(), min(v.Timeout, cli.DefaultTimeout))
-			defer cancel()
-			if _, err := client.Report(ctx); errors.Is(err, model.ErrNotLeader) {
-				return err
-			}
-			return v.follow(c, p, client.ReportNow)
+			return v.follow(c, p, v.patientAtFirst(client))
 		})
 	}
 	return v.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
@@ -88,6 +82,22 @@ func (v *Viewer) Show(c *cobra.Command, p Page) error {
 		}
 		return v.Draw(c.OutOrStdout(), r, p)
 	})
+}
+
+// patientAtFirst returns a reporter whose first call outlasts an election, because a watch ends if
+// that call fails. It gives up before the watch times out, which would hide the cause.
+func (v *Viewer) patientAtFirst(client *rpc.ControlClient) reporter {
+	first := true
+	return func(ctx context.Context) (model.Report, error) {
+		r, err := client.ReportNow(ctx)
+		if first && (errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable)) {
+			ctx, cancel := context.WithTimeout(ctx, v.Timeout/2)
+			defer cancel()
+			r, err = client.Report(ctx)
+		}
+		first = false
+		return r, err
+	}
 }
 
 // Draw writes the page once, in the format that -o selects.

@@ -17,14 +17,14 @@ import (
 	"ferryman/model"
 )
 
-// electingAgent has no leader for a number of reports.
+// electingAgent has no leader for a number of reports, then has one for a single report.
 type electingAgent struct {
 	rpc.Control
 	leaderless atomic.Int32
 }
 
 func (a *electingAgent) Report(context.Context) (model.Report, error) {
-	if a.leaderless.Add(-1) >= 0 {
+	if a.leaderless.Add(-1) != -1 {
 		return model.Report{}, rpc.NotLeader{}
 	}
 	return model.Report{}, nil
@@ -37,7 +37,7 @@ func TestWatchThatBeginsWithoutALeader(t *testing.T) {
 		want       error
 	}{
 		"election":  {2, "1m", nil},
-		"no quorum": {math.MaxInt32, "1s", model.ErrNotLeader},
+		"no quorum": {math.MaxInt32, "4s", model.ErrNotLeader},
 	} {
 		agent, socket := &electingAgent{}, filepath.Join(t.TempDir(), "s")
 		agent.leaderless.Store(tt.leaderless)
