@@ -2,7 +2,6 @@ package datadir
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -64,19 +63,21 @@ func (v Volume) versionDir(data string) (string, error) {
 	return "", fsutil.Ignore(err, fs.ErrNotExist)
 }
 
-// hasRelations reports whether a version directory has a file of a permanent table or index, or
-// cannot be read. Only such files and the databases' directories begin with a digit.
+// hasRelations reports whether a version directory has a logged table or index. The main file of
+// one has only digits in its name, and an unlogged one has an initialization fork.
 func hasRelations(dir string) bool {
-	numbered := func(name string) bool { return name[0] >= '0' && name[0] <= '9' }
 	return slices.ContainsFunc(fsutil.Entries(dir), func(database string) bool {
 		f, err := os.Open(filepath.Join(dir, database))
 		if err != nil {
-			return !errors.Is(err, fs.ErrNotExist)
+			return false
 		}
 		defer f.Close()
-		for err == nil && numbered(database) {
+		logged := func(name string) bool {
+			return strings.Trim(name, "0123456789") == "" && !fsutil.HasAny(f.Name(), name+"_init")
+		}
+		for err == nil { // there may be millions
 			var names []string
-			if names, err = f.Readdirnames(64); slices.ContainsFunc(names, numbered) {
+			if names, err = f.Readdirnames(64); slices.ContainsFunc(names, logged) {
 				return true
 			}
 		}

@@ -125,12 +125,14 @@ func TestLostTablespaceKeepsAServerDown(t *testing.T) {
 		"a primary":        {"5/16400", primary, pair, true},
 		"the only node":    {"5/16400", primary, dbhooks.ClusterInfo{}, false},
 		"a pause":          {"5/16400", replica, dbhooks.ClusterInfo{Paused: true}, false},
+		"unlogged tables":  {"5/16500", replica, pair, false},
 		"temporary tables": {"5/t3_16400", replica, pair, false},
 		"temporary files":  {"pgsql_tmp/pgsql_tmp71.0", replica, pair, false},
 	} {
 		root := t.TempDir()
 		d, data := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data"
-		plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1")
+		plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1",
+			"data/pg_tblspc/7/PG_15_1/5/16500_init")
 		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), d.CheckStartable(tt.st),
 			os.Rename(data+"/pg_tblspc/7/PG_15_1", root+"/disk"), d.RecordTablespaces(data)); err != nil {
 			t.Fatal(err)
