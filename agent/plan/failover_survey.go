@@ -173,8 +173,8 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
-// oldPrimaryResponds reports whether the old primary has completed a step of this failover. After an
-// operator's consent a start counts too, because nothing else would protect its writes.
+// oldPrimaryResponds reports whether the old primary has completed a step of this failover. After
+// an operator's consent a start counts too, because nothing else would protect its writes.
 func (f failover) oldPrimaryResponds() bool {
 	return f.fences.AnyDone() || f.By != "" && f.c.Steps.Attempts(f.From, f.Slot, model.OpStart, f.FirstStep).AnyDone()
 }

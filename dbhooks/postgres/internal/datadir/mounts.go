@@ -28,7 +28,7 @@ func (vs Volumes) CheckMounted() error {
 
 func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 	var missing []string
-	// If mountinfo is unreadable, any disk may be missing, except under a volume that has its files.
+	// If mountinfo is unreadable, any disk may be missing, except under a volume with files.
 	mountinfo, unreadable := os.ReadFile(mountinfoPath)
 	if runtime.GOOS == "linux" {
 		missing = unmounted(fstab, string(mountinfo))
