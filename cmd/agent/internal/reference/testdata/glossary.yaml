@@ -210,6 +210,7 @@ status:
   advice: What works but does not suit production, each with a remedy after a semicolon. Only `ferryman review` shows it.
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
+  checkedNeeds: Only for the built-in PostgreSQL engine.
   cannotClone: Why a running service of an engine with roles could not be rebuilt; `reinit` is refused before it stops the service.
   detail: Optional monitoring data; see `Detail` in [instance_monitoring.go](../../model/instance_monitoring.go).
   differs: Behaviour that would change if the primary role moved to or from this instance.

@@ -289,6 +289,7 @@ export interface Verification {
   backup: string;
   end?: Place;
   time?: string;
+  needs?: string;
   node: string;
   at: string;
   took: string;
