@@ -204,6 +204,13 @@ func (l Log) PromotionMayExplain(history string) bool {
 	return len(promotions) > 0 && !promotions.Last().Outcome.Done()
 }
 
+// PromotedFrom reports whether a successful promotion has left history for a newer one.
+func (l Log) PromotedFrom(history string) bool {
+	return l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPromote && st.Outcome.Done() && st.Args.History == history && st.Outcome.Result.History != history
+	}) != nil
+}
+
 // UnreportedPromotionPoint returns the lowest position at which the node of the promotion last may
 // have begun to accept writes. Any of its consecutive attempts without a result may have succeeded.
 func (l Log) UnreportedPromotionPoint(last *model.Step) uint64 {

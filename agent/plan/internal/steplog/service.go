@@ -137,7 +137,7 @@ func (l Log) LastUpdate(node model.NodeID, service string) uint64 {
 // start has finished since. Starts that were cancelled, or failed after retriedSince, do not count.
 func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
 	last := l.newest(func(st *model.Step) bool {
-		retried := isCancelled(st) || Failed(st) && st.Outcome.Ended.After(retriedSince)
+		retried := Cancelled(st) || Failed(st) && st.Outcome.Ended.After(retriedSince)
 		stopsOrStarts := st.Op == model.OpStart && !retried || st.Op == model.OpStop || st.Op == model.OpShutdown ||
 			st.Op == model.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
@@ -166,7 +166,7 @@ func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 // clones into a running server. A cancelled start explains it too.
 func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.Time) bool {
 	stops := func(st *model.Step) bool {
-		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpStart && isCancelled(st) ||
+		return st.Op == model.OpStop && !Failed(st) || st.Op == model.OpStart && Cancelled(st) ||
 			st.Op == model.OpRestoreActivate || replacesData(st) && svc.Traits.FenceStops
 	}
 	last := l.newest(func(st *model.Step) bool {
@@ -176,7 +176,8 @@ func (l Log) ExplainsExit(node model.NodeID, svc model.ServiceStatus, now time.T
 	return last != nil && stops(last) || l.StoppedOnPurpose(node, svc, now)
 }
 
-func isCancelled(st *model.Step) bool {
+// Cancelled reports whether the leader closed st without awaiting its outcome.
+func Cancelled(st *model.Step) bool {
 	return !st.Open() && st.Outcome.Status == model.StatusCancelled
 }
 

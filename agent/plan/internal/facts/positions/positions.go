@@ -9,6 +9,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -37,7 +38,11 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	if c.State.Order(own.History) > 0 && in.Position < own.Position {
 		return false // a failover ranks it lower too, and no switchover to it could succeed
 	}
-	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
+	if c.Steps.PromotedFrom(in.History) {
+		return false
+	}
+	unreported := steplog.Failed(c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, model.OpPromote, 0))
+	explained := unreported && c.State.Order(own.History) > 0 && in.Position > own.Position
 	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position >= last.Args.Position {
 		promoted, _ := c.Node(last.Node)
 		svc := c.ServiceOn(promoted)
