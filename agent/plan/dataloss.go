@@ -64,6 +64,12 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable && c.State.Unmanaged == nil
 	for _, n := range c.Nodes {
 		in := c.ServiceOn(n).Instance
+		if standby := c.State.Standby; standby != nil {
+			// Once a node follows the source, its positions are no longer this cluster's.
+			if in = health.StandbyInstance(n); in.Epoch == 0 || in.Epoch >= standby.Epoch {
+				continue
+			}
+		}
 		if n.Primary && !primaryServes || !n.View.Reachable || !in.Initialised {
 			continue
 		}
@@ -105,7 +111,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 // reportLossDuringHold reports lost writes during a freeze or pause, because a replica's agent
 // forgets its previous position when it restarts. During a role change, managePrimary does that.
 func reportLossDuringHold(c *facts.Cluster, p *proposal) {
-	if c.SinglePrimary && c.State.Standby == nil && health.RoleChange(c) == "" && !c.State.Restore.BlocksWrites() {
+	if c.SinglePrimary && health.RoleChange(c) == "" && !c.State.Restore.BlocksWrites() {
 		reportDiscardedWrites(c, p)
 	}
 }

@@ -36,7 +36,7 @@ func isDemoting(c *facts.Cluster) bool {
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
-	reportDiscardedWrites(c, p) // no rule reports them after the demotion
+	reportDiscardedWrites(c, p) // the demotion excludes managePrimary
 	primary := c.State.Primary
 	if _, fenced := c.State.DemotionProof(c.Now); fenced {
 		p.move(model.Transition{Kind: model.MoveDemoteCluster, Node: primary.Node})

@@ -13,7 +13,10 @@ import (
 // primary.
 func managePrimary(c *facts.Cluster, p *proposal) {
 	switch {
-	case !c.SinglePrimary || c.State.Standby != nil:
+	case !c.SinglePrimary:
+		return
+	case c.State.Standby != nil: // a node may have been away since before the demotion
+		reportDiscardedWrites(c, p)
 		return
 	case c.State.Primary.Epoch == 0:
 		reportDiscardedWrites(c, p)

@@ -72,17 +72,17 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 	if c.State.Standby == nil {
 		return n.ID() == c.State.Founder
 	}
-	own := standbyInstance(n)
+	own := StandbyInstance(n)
 	replaying := n.View.Reachable && own.Work != nil && own.History == "" // its position is unknown
 	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
-		in := standbyInstance(o)
+		in := StandbyInstance(o)
 		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())
 		return o.ID() != n.ID() && o.View.Reachable && usable && (in.Streaming || !replaying && in.Position >= own.Position)
 	})
 }
 
-// standbyInstance returns the last status of n's only database. A standby cluster records no slot.
-func standbyInstance(n upgrade.Node) model.Instance {
+// StandbyInstance returns the last status of n's only database. A standby cluster records no slot.
+func StandbyInstance(n upgrade.Node) model.Instance {
 	if all := n.View.Status.Services; len(all) > 0 {
 		return all[0].Instance
 	}
