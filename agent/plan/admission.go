@@ -92,6 +92,8 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 	switch room := upgrade.Room(a.c.State, a.taken, move.Node); {
 	case operation.ChangesClaims(move) && move.Kind != model.MoveMajor && len(a.decision.Steps)+len(a.decision.Moves) > 0:
 		return nil // it was judged without them, so the next pass decides again
+	case move.Kind == model.MoveTopology && slices.ContainsFunc(a.decision.Steps, func(st model.Step) bool { return disruption.IsStop(&st) }):
+		return nil // likewise
 	case move.Kind == model.MoveBeginPassage && !room.Open(): // Apply asks this even of a node that is down
 		return wait(room.Code, move.Node, "the update of %s is waiting: %s", a.c.Name(move.Node), room.Reason)
 	case move.Kind == model.MoveBeginPassage && move.Part == model.PartAgents && a.hostRequest:

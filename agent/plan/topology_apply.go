@@ -267,6 +267,10 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus)
 	if !placed || svc.Instance.Initialised {
 		return nil
 	}
+	if taken, _ := c.View.Connected(c.State.Topology, s.ID); taken && s.Traits.Grouped && s.Since > 1 && s.IsStopped() {
+		return wait("tier", s.Node, "service %s will be started once its node ID is free; if the host that it "+
+			"replaces has no running agent, stop the service there", s.Name())
+	}
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.IsRunning()

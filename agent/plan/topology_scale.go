@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -188,7 +189,7 @@ func advanceStages(c *facts.Cluster, ch *topologyChange) {
 // need not wait for the others to be healthy: it may be added because one has failed.
 func whyNotInformed(c *facts.Cluster) string {
 	if c.AnyPlaced(func(p facts.Placed) bool { return p.Stage == model.StageAnnounced && p.Traits.Grouped }) {
-		return topology.WhyNotSettled(c)
+		return cmp.Or(topology.WhyNotSettled(c), disruption.New(c).AdmitRegrouping().Reason)
 	}
 	for _, p := range c.Placed {
 		needed := p.Healthy() || p.Tier == 0 || p.Traits.Grouped

@@ -285,7 +285,8 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 		why = append(why, "no arbitrator is connected")
 	}
 	for _, o := range n.topology.OfRole(tierData) {
-		if q := w.byID(o.Node).proc(tierData); o.Runs() && !q.started && !w.restartsWith(p, o) {
+		// The management service reports by node ID, which a replaced service may still have.
+		if q := w.byID(o.Node).proc(tierData); o.Runs() && o.ID != p.placement.ID && !q.started && !w.restartsWith(p, o) {
 			why = append(why, fmt.Sprintf("data node %d is not STARTED", o.ID))
 		}
 	}
