@@ -191,6 +191,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 			why = n.Name() + " is not responding"
 		case n.Down != "":
 			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
+		case !n.Primary && c.State.Standby == nil && !upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
+			return n.Name() + " is not replicating from the primary yet", false
 		case whyCannotRestart(c, svc, model.Release{}) != "":
 			return n.Name() + ": " + whyCannotRestart(c, svc, model.Release{}), false
 		case len(svc.Instance.Blockers) > 0:
