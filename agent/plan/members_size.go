@@ -78,8 +78,8 @@ func resize(c *facts.Cluster, p *proposal) {
 		releaseSurplusHosts(c, p, want)
 	case c.HasRoles():
 		shrinkUnused(c, p, nodes)
-	default:
-		shrink(c, p, nodes.live)
+	default: // a dead node that must be kept postpones this like any other that is down
+		shrink(c, p, hosts)
 	}
 }
 
@@ -151,7 +151,7 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 
 // shrink removes one surplus node. If the API server chooses which host to stop, it is asked to do
 // so only when every node could be removed; the chosen node leaves when it is stopped.
-func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
+func shrink(c *facts.Cluster, p *proposal, hosts []upgrade.Node) {
 	postpone := func(node model.NodeID, format string, args ...any) {
 		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
 			fmt.Sprintf(format, args...))
@@ -159,11 +159,11 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	grace := c.View.Limits.ProvisionTimeout.Std()
 	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == model.WantLeaving })
 	// Spare a node that has just joined: the operator may be about to raise the node count.
-	newcomer := firstNode(live, func(n upgrade.Node) bool {
+	newcomer := firstNode(hosts, func(n upgrade.Node) bool {
 		return n.Member.Joined.After(c.State.Accepted.At) && c.Now.Sub(n.Member.Joined) < grace
 	})
-	down := firstNode(live, func(n upgrade.Node) bool { return n.Down != "" })
-	staying := firstNode(live, func(n upgrade.Node) bool { return !n.Member.LeaveOnTerminate })
+	down := firstNode(hosts, func(n upgrade.Node) bool { return n.Down != "" })
+	staying := firstNode(hosts, func(n upgrade.Node) bool { return !n.Member.LeaveOnTerminate })
 	switch serverChooses := c.View.Hosts.Minimal && whyNoProvisioning(c) == ""; {
 	case c.State.Major.Open() && c.State.Major.IsReserve(c.State.Major.Reserve):
 		postpone(c.State.Major.Reserve, "%s", operation.ExplainReserve(&c.State))
@@ -183,9 +183,9 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 			"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
 			"or remove a node yourself with `ferryman leave`", staying.Name())
 	case serverChooses:
-		requestHosts(c, p, model.Args{Total: len(live) - 1})
+		requestHosts(c, p, model.Args{Total: len(hosts) - 1})
 	default:
-		surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
+		surplus := slices.MinFunc(hosts, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
 		if _, why := topology.ImportanceOf(c, surplus); why != "" {
 			postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
 			return
