@@ -180,8 +180,12 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 		goal, n.Name(), strings.Join(slices.Sorted(maps.Keys(compared)), " and "))
 }
 
-// cannotStart reports whether a service is seen to be down after MaxAttempts failed starts.
+// cannotStart reports whether a service is seen to be down after MaxAttempts crashes or failed
+// starts.
 func cannotStart(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
+	if restarts, _ := health.CrashLoop(c, n.ID(), svc); restarts >= facts.MaxAttempts {
+		return n.View.Reachable && !svc.Instance.Healthy
+	}
 	starts := c.Steps.Starts(n.ID(), svc.Slot)
 	return n.View.Reachable && !svc.Up() && len(starts) >= facts.MaxAttempts &&
 		!slices.ContainsFunc(starts[len(starts)-facts.MaxAttempts:], func(st model.Step) bool {

@@ -51,7 +51,7 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		switch agent := u.Part == model.PartAgents; {
-		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || health.RoleChange(c) == ""):
+		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || health.RoleChangeBeforeUpdates(c) == ""):
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
@@ -216,14 +216,14 @@ func (u nodeUpdate) stepFor(next upgrade.Next) model.Step {
 }
 
 // attempt proposes st, or fails the part if st has been tried too often. Successful attempts count
-// too, if the operation is needed again.
+// too, if the operation is needed again. Cancelled ones say nothing about the release.
 func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 	c, n := u.c, u.n
 	attempts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.FirstStep)
 	if last := attempts.LastClosed(); last != nil && steplog.WasBlocked(*last) {
 		p.add(notReady(c, st.Node, u.Goal.Target, last.Outcome.Result.Blockers[0]))
 	}
-	counted := len(slices.DeleteFunc(slices.Clone(attempts), steplog.WasBlocked))
+	counted := facts.Tally(attempts, func(st model.Step) bool { return !steplog.WasBlocked(st) && !steplog.Cancelled(&st) })
 	svc, _ := n.View.Status.Service(st.Service)
 	switch last, backoff := attempts.Last(), crashBackoff(c, n, svc); {
 	case st.Op == model.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && backoff != nil:

@@ -220,6 +220,9 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 // that the rollout updates after n are failing. Their update may repair them. A node is not excused
 // while a start may still bring it back, including a start that this pass has admitted.
 func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, admitted ...model.Step) []upgrade.Node {
+	if up := n.View.HealthySince; !up.IsZero() && c.Now.Sub(up) < facts.StallAfter {
+		return nodes // the later tiers may only have been waiting for n
+	}
 	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
 	later := func(s model.ServiceStatus) bool {
 		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
