@@ -46,7 +46,7 @@ func Room(s model.State, taken map[model.NodeID]bool, id model.NodeID) Gate {
 	}
 	if max := s.Policy().MaxUnavailable; len(others) >= max {
 		return Closed("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
-			"rollout.maxUnavailable; waiting for %s to return (if its host is lost, remove the node)", len(others), strings.Join(others, " or "))
+			"rollout.maxUnavailable; waiting for %s to return (if its host is lost, remove the node with `ferryman leave`)", len(others), strings.Join(others, " or "))
 	}
 	return Gate{}
 }

@@ -206,6 +206,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 		}
 		node := election.NewNode(n.Member, n.Settings, n.svc)
 		node.Candidate = node.Candidate && !node.Inactive && !n.Carried && in.History != "" && in.Refuses == ""
+		node.Unfit = node.Unfit || in.Incompatible != ""
 		e.Nodes = append(e.Nodes, node)
 	}
 	v := election.Decide(e, election.Policy{Consent: true}) // the desired state gives it

@@ -64,6 +64,11 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	if !out.Writable && !st.FollowsRemote() {
 		e.collations.Describe(&out)
 	}
+	if !out.Writable {
+		if lost := e.data.CheckTablespaces(data); lost != nil {
+			out.Incompatible, out.HostChanged = lost.Error(), false
+		}
+	}
 	if out.Detail != nil {
 		out.Detail.CloneSpace = e.data.CloneSpace(data)
 	}

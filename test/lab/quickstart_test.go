@@ -191,6 +191,14 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 	s.awaitOutput(t, "n2", "events", `n[23] accepts writes`)
 	s.runBlock(t, "n2", "ferryman reinit n1 --yes")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
+
+	// A running replica is excluded, although its replay recreates the directory.
+	s.runBlock(t, "n1", "timeout 60 sh -c 'until test -f /var/lib/postgresql/15/ferryman-tablespaces.json; do sleep 1; done'; "+
+		"rm -r /srv/ts/PG_*")
+	s.onAll(t, localPsql+"'create table later tablespace ts as select 1' || true") // only the primary succeeds
+	s.awaitOutput(t, "n2", "status", `(?s)gets\s+no\s+reads.*directory\s+is\s+new`)
+	s.runBlock(t, "n2", "ferryman reinit n1 --yes")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept, later'", "102")
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {

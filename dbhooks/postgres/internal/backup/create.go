@@ -259,7 +259,9 @@ func (j *Job) create(ctx context.Context) (string, error) {
 	if err := j.requireOwnership(ctx); err != nil {
 		return "", err
 	}
-	if st, err := j.manager.data.LoadState(); err != nil {
+	if st, data, err := j.manager.data.Load(); err != nil {
+		return "", err
+	} else if err := j.manager.data.CheckTablespaces(data); err != nil { // it would expire a complete backup
 		return "", err
 	} else if j.Second && st.FollowsRemote() {
 		return j.backUpStandby(ctx)

@@ -2,50 +2,158 @@ package datadir
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
-// PostgreSQL starts with an empty tablespace, and its replay creates the pages that it touches. The
-// tables then silently lack all others. An empty tablespace is normal, though, if it is only for
-// temporary files, so the agent records which ones have tables.
+// PostgreSQL runs with an empty tablespace, and its replay recreates the directory and the pages
+// that it touches. The tables then silently lack all others. An empty tablespace is normal, though,
+// if it is only for temporary files, so the agent records which ones have tables.
+//
+// The agent's unit may not show a disk that was mounted after its start. While the server runs,
+// the agent therefore trusts only a change that it sees under one postmaster.
 
-// populatedName is the file that lists the OIDs of the tablespaces that have tables or indexes.
-const populatedName = "ferryman-tablespaces.json"
+const (
+	tablespaceRecordName = "ferryman-tablespaces.json"
+	// failoverPatience is how long a primary that has lost tables stays down to be replaced. If no
+	// replica can do that, it is better to serve the other tables.
+	failoverPatience = time.Minute
+)
 
-// RecordTablespaces notes which tablespaces have tables. One that cannot be read keeps its entry.
-func (d *Dir) RecordTablespaces(data string) error {
-	before, now := fsutil.LoadRecord[[]string](d.cfg.Dir, populatedName), []string{}
-	for _, v := range tablespaces(data) {
-		if dir, _ := v.versionDir(data); dir != "" && hasRelations(dir) || dir == "" && slices.Contains(before, v.OID()) {
-			now = append(now, v.OID())
-		}
-	}
-	if slices.Equal(before, now) {
-		return nil
-	}
-	return fsutil.SaveRecord(d.cfg.Dir, populatedName, now)
+type tablespaceRecord struct {
+	Populated map[string]tablespaceState `json:"populated,omitempty"` // by OID
+	// Refusal is why the last start was refused, and Since is when a start first met a problem.
+	Refusal string    `json:"refusal,omitempty"`
+	Since   time.Time `json:"since,omitzero"`
 }
 
-// checkTablespaces fails if a tablespace that had tables is empty or gone.
-func (d *Dir) checkTablespaces(data string) error {
+// tablespaceState describes the version directory of a tablespace that has tables or indexes.
+type tablespaceState struct {
+	Name string `json:"name"`
+	// The birth times of the directory, and of postmaster.pid when the directory was last seen.
+	Born       int64 `json:"born,omitempty"`
+	Postmaster int64 `json:"postmaster,omitempty"`
+	Missing    bool  `json:"missing,omitempty"`
+	// Recreated lasts until the data are replaced, because the old files lack the replayed changes.
+	Recreated bool `json:"recreated,omitempty"`
+}
+
+func (d *Dir) loadTablespaces() tablespaceRecord {
+	return fsutil.LoadRecord[tablespaceRecord](d.cfg.Dir, tablespaceRecordName)
+}
+
+func (d *Dir) saveTablespaces(r tablespaceRecord) error {
+	if len(r.Populated) == 0 && r.Refusal == "" {
+		return fsutil.RemoveFiles(d.cfg.Dir, tablespaceRecordName)
+	}
+	return fsutil.SaveRecord(d.cfg.Dir, tablespaceRecordName, r)
+}
+
+// RecordTablespaces notes which tablespaces of a running server have tables, or have lost them. One
+// that cannot be read keeps its entry.
+func (d *Dir) RecordTablespaces(data string) error {
+	before, started := d.loadTablespaces(), fsutil.BirthTime(filepath.Join(data, "postmaster.pid"))
+	now := tablespaceRecord{Populated: map[string]tablespaceState{}}
 	for _, v := range tablespaces(data) {
-		if dir, err := v.versionDir(data); dir != "" || err != nil ||
-			!slices.Contains(fsutil.LoadRecord[[]string](d.cfg.Dir, populatedName), v.OID()) {
+		t, keep := before.Populated[v.OID()]
+		dir, err := v.versionDir(data)
+		switch born := fsutil.BirthTime(dir); {
+		case err != nil, t.Recreated:
+		case dir == "":
+			t.Missing = t.Missing || t.Postmaster == started
+		case t.isOlderThan(dir) && started > 0 && born >= started:
+			t.Recreated = true
+		default:
+			if populated, err := hasRelations(dir); populated || err == nil {
+				t, keep = tablespaceState{Name: filepath.Base(dir), Born: born, Postmaster: started}, populated
+			}
+		}
+		if keep {
+			now.Populated[v.OID()] = t
+		}
+	}
+	if now.loss(data) != nil {
+		now.Since = before.Since
+	}
+	return d.saveTablespaces(now)
+}
+
+// isOlderThan reports whether dir has replaced the recorded directory.
+func (t tablespaceState) isOlderThan(dir string) bool {
+	return t.Name == filepath.Base(dir) && t.Born > 0 && fsutil.BirthTime(dir) > t.Born
+}
+
+// CheckTablespaces fails if a tablespace is recorded as lost. It does not touch their disks.
+func (d *Dir) CheckTablespaces(data string) error { return d.loadTablespaces().loss(data) }
+
+func (r tablespaceRecord) loss(data string) error {
+	for _, oid := range slices.Sorted(maps.Keys(r.Populated)) {
+		t, link := r.Populated[oid], filepath.Join(data, TablespaceLinks, oid)
+		if !t.Missing && !t.Recreated {
 			continue
 		}
-		location, _ := os.Readlink(v.Dir)
-		return fmt.Errorf("the tablespace in %s has lost its files; mount its disk and restart the agent. If the disk "+
-			"is lost, run `ferryman reinit` for this node once another is the primary (see "+
-			"docs/postgresql/data-directories.md)", cmp.Or(location, v.Dir))
+		location, err := os.Readlink(link)
+		if errors.Is(err, fs.ErrNotExist) { // it was dropped
+			continue
+		}
+		remedy := "mount its disk and restart the agent. If the disk is lost,"
+		if t.Recreated {
+			remedy = "its directory is new, so its tables may lack rows;"
+		}
+		return fmt.Errorf("the tablespace in %s has lost its files; %s run `ferryman reinit` for this node once "+
+			"another is the primary (see docs/postgresql/data-directories.md)", cmp.Or(location, link), remedy)
 	}
 	return nil
+}
+
+// AdmitStart fails if the server must stay down, because its replay would write to the wrong disk.
+// It records its result for StartRefusal.
+func (d *Dir) AdmitStart(st State, cluster dbhooks.ClusterInfo, data string, now time.Time) error {
+	r, replica := d.loadTablespaces(), !st.Primary && (st.From != "" || st.FollowsRemote())
+	for _, v := range tablespaces(data) {
+		t, populated := r.Populated[v.OID()]
+		if dir, err := v.versionDir(data); populated && err == nil {
+			// After a clean shutdown, a new directory is an operator's copy.
+			t.Missing, t.Recreated = dir == "", t.Recreated || replica && t.isOlderThan(dir) && hasCrashed(data)
+			r.Populated[v.OID()] = t
+		}
+	}
+	problem := r.loss(data)
+	if replica {
+		problem = cmp.Or(checkDisks(data), problem)
+	}
+	if r.Since = cmp.Or(r.Since, now); problem == nil {
+		r.Since = time.Time{}
+	}
+	mayBeReplaced := cluster.AutomaticFailover && len(cluster.Members) > 1 && now.Sub(r.Since).Abs() < failoverPatience
+	if r.Refusal = ""; problem != nil && !cluster.Paused && (!cluster.Primary || mayBeReplaced) {
+		r.Refusal = problem.Error()
+	}
+	// Without the record, a primary would wait forever.
+	if unsaved := d.saveTablespaces(r); r.Refusal == "" || unsaved != nil && cluster.Primary {
+		return nil
+	}
+	return problem
+}
+
+// StartRefusal returns why AdmitStart refused the last start, or "".
+func (d *Dir) StartRefusal() string { return d.loadTablespaces().Refusal }
+
+func hasCrashed(data string) bool {
+	held, err := control.Read(data)
+	return err != nil || !held.IsClean()
 }
 
 // versionDir returns the directory in a tablespace that belongs to data, or "" if there is none.
@@ -63,24 +171,34 @@ func (v Volume) versionDir(data string) (string, error) {
 	return "", fsutil.Ignore(err, fs.ErrNotExist)
 }
 
-// hasRelations reports whether a version directory has a logged table or index. The main file of
-// one has only digits in its name, and an unlogged one has an initialization fork.
-func hasRelations(dir string) bool {
-	return slices.ContainsFunc(fsutil.Entries(dir), func(database string) bool {
-		f, err := os.Open(filepath.Join(dir, database))
-		if err != nil {
-			return false
+// hasRelations reports whether a version directory has a logged table or index.
+func hasRelations(dir string) (bool, error) {
+	databases, err := os.ReadDir(dir)
+	for _, database := range databases {
+		found, failed := databaseHasRelations(filepath.Join(dir, database.Name()))
+		if err = errors.Join(err, failed); found {
+			return true, nil
 		}
-		defer f.Close()
-		logged := func(name string) bool {
-			return strings.Trim(name, "0123456789") == "" && !fsutil.HasAny(f.Name(), name+"_init")
+	}
+	return false, err
+}
+
+// databaseHasRelations looks for a main fork, which has only digits in its name, without the
+// initialization fork of an unlogged relation.
+func databaseHasRelations(dir string) (bool, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	logged := func(name string) bool {
+		return strings.Trim(name, "0123456789") == "" && !fsutil.HasAny(dir, name+"_init")
+	}
+	for err == nil { // there may be millions
+		var names []string
+		if names, err = f.Readdirnames(64); slices.ContainsFunc(names, logged) {
+			return true, nil
 		}
-		for err == nil { // there may be millions
-			var names []string
-			if names, err = f.Readdirnames(64); slices.ContainsFunc(names, logged) {
-				return true
-			}
-		}
-		return false
-	})
+	}
+	return false, fsutil.Ignore(err, io.EOF)
 }

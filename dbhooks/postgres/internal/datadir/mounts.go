@@ -13,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -36,7 +35,8 @@ func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 	walDir := walVolume(vs.Data())
 	for _, v := range append(Volumes{walDir}, vs...) {
 		if dir := v.missingDisk(missing); dir != "" && unreadable != nil {
-			return fmt.Errorf("cannot check that %s is mounted: %w", dir, unreadable)
+			return fmt.Errorf("cannot check that %s is mounted: %w; let the agent read that file, or remove "+
+				"the mount point from /etc/fstab", dir, unreadable)
 		} else if dir != "" {
 			return fmt.Errorf("%s is not mounted; mount it and restart the agent. If a replica's disk is lost, "+
 				"replace it or remove it from /etc/fstab, and run `ferryman reinit`", dir)
@@ -51,22 +51,11 @@ func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 // CheckComplete fails if a part of the database in data is missing: its disk is not mounted, or a
 // tablespace has lost its files.
 func (d *Dir) CheckComplete(data string) error {
-	return cmp.Or(append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted(), d.checkTablespaces(data))
+	return cmp.Or(checkDisks(data), d.CheckTablespaces(data))
 }
 
-// CheckStartable fails if the server must stay down, because its replay would write to the wrong
-// disk. A primary is held back only for missing tables, and only if another node can take over.
-func (d *Dir) CheckStartable(st State) error {
-	data, err := d.Path()
-	switch cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir); {
-	case err != nil || cluster.Paused:
-		return err
-	case !st.Primary && (st.From != "" || st.FollowsRemote()):
-		return d.CheckComplete(data)
-	case len(cluster.Members) > 1:
-		return d.checkTablespaces(data)
-	}
-	return nil
+func checkDisks(data string) error {
+	return append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted()
 }
 
 // missingDisk returns the one of the unmounted directories that should hold v, or "". If v has its

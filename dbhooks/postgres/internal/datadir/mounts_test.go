@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
@@ -108,41 +107,6 @@ func TestCloneCheck(t *testing.T) {
 	}
 	if got := whyCloneWouldFail(data, ""); !strings.Contains(got, "pg_wal") {
 		t.Errorf("without the WAL's directory: got %q", got)
-	}
-}
-
-func TestLostTablespaceKeepsAServerDown(t *testing.T) {
-	replica, primary := State{}, State{}
-	replica.From, primary.Primary = "n1:5432", true
-	pair := dbhooks.ClusterInfo{Members: []string{"n1:5432", "n2:5432"}}
-	for name, tt := range map[string]struct {
-		file    string
-		st      State
-		cluster dbhooks.ClusterInfo
-		refused bool
-	}{
-		"a replica":        {"5/16400", replica, pair, true},
-		"a primary":        {"5/16400", primary, pair, true},
-		"the only node":    {"5/16400", primary, dbhooks.ClusterInfo{}, false},
-		"a pause":          {"5/16400", replica, dbhooks.ClusterInfo{Paused: true}, false},
-		"unlogged tables":  {"5/16500", replica, pair, false},
-		"temporary tables": {"5/t3_16400", replica, pair, false},
-		"temporary files":  {"pgsql_tmp/pgsql_tmp71.0", replica, pair, false},
-	} {
-		root := t.TempDir()
-		d, data := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data"
-		plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1",
-			"data/pg_tblspc/7/PG_15_1/5/16500_init")
-		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), d.CheckStartable(tt.st),
-			os.Rename(data+"/pg_tblspc/7/PG_15_1", root+"/disk"), d.RecordTablespaces(data)); err != nil {
-			t.Fatal(err)
-		}
-		if err := d.CheckStartable(tt.st); (err != nil) != tt.refused {
-			t.Errorf("%s: got %v", name, err)
-		}
-		if err := errors.Join(os.Rename(root+"/disk", data+"/pg_tblspc/7/PG_15_1"), d.CheckStartable(tt.st)); err != nil {
-			t.Errorf("%s, with the disk back: %v", name, err)
-		}
 	}
 }
 

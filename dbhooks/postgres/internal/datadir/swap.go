@@ -71,6 +71,7 @@ func (d *Dir) Install(st *State, here Volumes, suffix string) error {
 	}
 	if err == nil {
 		d.RecordLeftoverTargets(here.Data())
+		err = d.saveTablespaces(tablespaceRecord{})
 	}
 	return err
 }

@@ -148,8 +148,8 @@ func (k *Checker) CheckPromotionFromDisk(
 		if _, err := st.Promote(args.Epoch); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
-		if err := k.data.CheckStartable(st); err != nil {
-			result.Blockers = append(result.Blockers, err.Error())
+		if why := k.data.StartRefusal(); why != "" {
+			result.Blockers = append(result.Blockers, why)
 		}
 		if !args.Alone {
 			result.Blockers = append(result.Blockers, postmaster.ErrNotRunning.Error())

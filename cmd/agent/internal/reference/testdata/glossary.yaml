@@ -211,7 +211,7 @@ status:
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
   checkedNeeds: Only for the built-in PostgreSQL engine.
-  cannotClone: Why a running service of an engine with roles could not be rebuilt; `reinit` is refused before it stops the service.
+  cannotClone: Why a clone of this service would fail; `reinit` is refused before it stops the service.
   detail: Optional monitoring data; see `Detail` in [instance_monitoring.go](../../model/instance_monitoring.go).
   differs: Behaviour that would change if the primary role moved to or from this instance.
   earlier: The last few values of `before`, newest first. Set by the agent.
@@ -223,7 +223,7 @@ status:
   epoch: Latest epoch passed to `promote` or `follow`.
   fenced: The instance is fenced.
   following: Address of the primary that the instance is configured to replicate from.
-  fork: Position at which `history` branched from its parent, or 0 if unknown. Used when a pause ends.
+  fork: Position at which `history` branched from its parent, or 0 if unknown. Used when a pause ends, and after a promotion whose outcome was lost.
   group: Group of instances with the same data, such as an NDB node group. Its last running member is never stopped.
   healthy: The instance is healthy.
   history: Timeline or replication ID. Positions are comparable only within one history.
