@@ -184,7 +184,7 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 // starts.
 func cannotStart(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	if restarts, _ := health.CrashLoop(c, n.ID(), svc); restarts >= facts.MaxAttempts {
-		return n.View.Reachable && !svc.Instance.Healthy
+		return n.View.Reachable && !svc.Instance.Healthy && !health.IsMakingProgress(c, n)
 	}
 	starts := c.Steps.Starts(n.ID(), svc.Slot)
 	return n.View.Reachable && !svc.Up() && len(starts) >= facts.MaxAttempts &&

@@ -243,7 +243,8 @@ func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, ad
 // since its first start in this outage. A freeze can delay that start for any time. A start before
 // the node was unreachable does not count, because it may have succeeded unseen.
 func isRecovering(c *facts.Cluster, n upgrade.Node, admitted []model.Step) bool {
-	return health.IsMakingProgress(c, n) || facts.AnyService(n, func(svc model.ServiceStatus) bool {
+	justBack := c.Now.Sub(n.View.Returned) < facts.StallAfter // an older start may only now have run
+	return justBack || health.IsMakingProgress(c, n) || facts.AnyService(n, func(svc model.ServiceStatus) bool {
 		for _, st := range c.Steps.Starts(n.ID(), svc.Slot) {
 			if !st.Since.Before(facts.Later(n.View.DownSince, n.View.Returned)) {
 				return c.Now.Sub(st.Since) < facts.StallAfter
