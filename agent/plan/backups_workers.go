@@ -27,7 +27,7 @@ func backupTraits(c *facts.Cluster) *model.BackupTraits {
 
 // backupWorkers returns the workers on active, reachable nodes, best first. Copying a database
 // loads the disk, so the primary comes last and the Raft leader, which renews its lease, next to
-// last. Only a replica that misreads the data is worse.
+// last.
 func backupWorkers(c *facts.Cluster) (workers []backupWorker) {
 	for n, svc := range facts.Services(c.Serving) {
 		ready := n.View.Reachable && n.Suffrage != "" && n.Member.Want == model.WantActive && !n.Carried
@@ -35,9 +35,7 @@ func backupWorkers(c *facts.Cluster) (workers []backupWorker) {
 			workers = append(workers, backupWorker{c.Unit(*n, svc.Slot), *svc})
 		}
 	}
-	load := func(w backupWorker) []int {
-		return []int{layout.Number(w.Service.Instance.Incompatible != ""), layout.Number(w.Primary), layout.Number(w.Leader)}
-	}
+	load := func(w backupWorker) []int { return []int{layout.Number(w.Primary), layout.Number(w.Leader)} }
 	slices.SortStableFunc(workers, func(a, b backupWorker) int { return slices.Compare(load(a), load(b)) })
 	return workers
 }

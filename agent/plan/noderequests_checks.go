@@ -63,6 +63,9 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 	if why := cmp.Or(checkClone(c, model.Step{Node: n.ID(), Service: n.Slot}).Reason, in.CannotClone); reinit && why != "" {
 		return why // before the stop, which would otherwise be repeated in vain
 	}
+	if reinit {
+		svc.Instance.Damaged = ""
+	}
 	if why := whyCannotRestart(c, svc, model.Release{}); why != "" {
 		return "the database on " + n.Name() + " could not be started again: " + why
 	}

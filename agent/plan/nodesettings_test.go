@@ -90,3 +90,13 @@ func TestIncompatibleReplicaIsPromotedOnlyByName(t *testing.T) {
 			instance("n2", differs).instance("n3", differs), "stop n1", ""},
 	})
 }
+
+func TestDamagedDataAreNeitherRestartedNorCopied(t *testing.T) {
+	t.Parallel()
+	damaged := func(in *instance) { in.Damaged = "a tablespace is lost" }
+	empty := func(in *instance) { in.Initialised, in.Streaming, in.Healthy = false, false, false }
+	try(t, []row{
+		{"a rollout waits", calm(3).upgrade().preflighted(model.Result{}).instance("n2", damaged), "", "preflight"},
+		{"a clone waits", calm(3).instance("n1", damaged).instance("n2", empty), "", "blocked"},
+	})
+}

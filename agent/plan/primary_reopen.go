@@ -123,7 +123,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	case c.State.Frozen != nil:
 		p.wait("primary-behind", primary.ID(), "%s; writes will resume on %s after `ferryman unfreeze`", behind, to.Name())
 	case to.Incompatible != "":
-		blocked("%s: make its host match the primary's, have another replica fetch its writes with `ferryman failover "+
+		blocked("%s: fix that, have another replica fetch its writes with `ferryman failover "+
 			"--primary-is-dead`, give them up by setting its neverPromote", to.WhyNotPromotable())
 	case !to.Settings.Promotable():
 		blocked("that replica's nodeSettings forbid its promotion: change them")

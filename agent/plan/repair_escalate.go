@@ -163,6 +163,8 @@ func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
 	switch newer := positions.UnreadableBy(c, st.Args.Version, c.State.Primary.Node, st.Service); {
 	case newer != "":
 		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
+	case c.PrimaryService().Instance.Damaged != "": // the copy would look intact
+		return upgrade.Closed("blocked", "the primary %s is not copied, because %s", c.PrimaryName(), c.PrimaryService().Instance.Damaged)
 	case c.State.Topology == nil:
 		return upgrade.Gate{}
 	case c.State.NodeRequests[st.Node].Kind != model.RequestReinit &&

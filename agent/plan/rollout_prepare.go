@@ -139,6 +139,8 @@ func hasPassed(preflight *model.Step) bool {
 // "". A change of parameters may need a restart too. A package may provide a missing systemd unit.
 func whyCannotRestart(c *facts.Cluster, svc model.ServiceStatus, release model.Release) string {
 	switch {
+	case svc.Instance.Damaged != "":
+		return svc.Instance.Damaged
 	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.Instance.Running || release.Package == nil):
 		return svc.Unit.Missing
 	case svc.Unit.Other != "", svc.Unit.Active && c.State.Primary.Lease != nil:

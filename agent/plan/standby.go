@@ -197,6 +197,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 		}
 	}
 	var e election.Evidence
+	anyIntact := slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Damaged == "" && n.Settings.Promotable() })
 	for _, n := range nodes {
 		in := n.svc.Instance
 		moving := in.Work != nil && !n.View.Moved.IsZero() && c.Elapsed(n.View.Moved) < replayPatience
@@ -206,7 +207,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 		}
 		node := election.NewNode(n.Member, n.Settings, n.svc)
 		node.Candidate = node.Candidate && !node.Inactive && !n.Carried && in.History != "" && in.Refuses == ""
-		node.Unfit = node.Unfit || in.Incompatible != ""
+		node.Candidate = node.Candidate && (in.Damaged == "" || !anyIntact)
 		e.Nodes = append(e.Nodes, node)
 	}
 	v := election.Decide(e, election.Policy{Consent: true}) // the desired state gives it

@@ -98,6 +98,8 @@ func TestStandbyClusterPromotion(t *testing.T) {
 		{"the promotion waits until the final position is reached", at("h@0/47"), "", "standby-promotion"},
 		{"the promotion waits if a node is beyond the final position", at("h@0/46").instance("n3", ahead), "", "standby-promotion"},
 		{"a forced promotion chooses the most advanced node", lossy().instance("n3", ahead), "preflight n3 ", ""},
+		{"a forced promotion skips a damaged node", lossy().instance("n3", func(in *model.Instance) { in.Position, in.Damaged = 99, "lost" }),
+			"preflight n1 ", ""},
 		{"a forced promotion skips a diverged node", lossy().instance("n3", func(in *model.Instance) { in.Position, in.Diverged = 99, true }),
 			"preflight n1 ; clone n3 epoch 3 force", ""},
 		{"a forced promotion waits for a node that is replaying WAL", replaying, "", "standby-promotion"},

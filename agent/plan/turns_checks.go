@@ -43,7 +43,8 @@ func (t turn) obstacle() *model.Wait {
 		return blocked(gate.Code, gate.Reason)
 	}
 	// Consent covers an outage, but not a restart with a library that would corrupt the indexes.
-	if o := firstNode(c.Nodes, func(o upgrade.Node) bool { return o.Incompatible != "" }); o != nil && t.staysPrimary() && !t.Begun() {
+	differs := func(o upgrade.Node) bool { return o.Incompatible != "" && c.ServiceOn(o).Instance.Damaged == "" }
+	if o := firstNode(c.Nodes, differs); o != nil && t.staysPrimary() && !t.Begun() {
 		return blocked("turn", "the same update could corrupt the indexes of the primary, because on "+o.Name()+", "+
 			o.Incompatible+"; switch over and rebuild them, as postgresql/new-operating-system.md in the manual describes")
 	}

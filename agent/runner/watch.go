@@ -307,6 +307,7 @@ func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 		last.Adoption = cmp.Or(i.Adoption, last.Adoption)
 		if err == nil { // the engine knows these without the server
 			last.Incompatible, last.HostChanged, last.DiskFailed = i.Incompatible, i.HostChanged, i.DiskFailed
+			last.Damaged = i.Damaged
 		}
 		if err != nil {
 			last.Reason = err.Error()

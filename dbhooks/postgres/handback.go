@@ -14,6 +14,7 @@ import (
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/engines/handback"
@@ -68,7 +69,7 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 
 // Records implements handback.Recorder.
 func (e *Engine) Records() []string {
-	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName}
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, files.ParametersName, datadir.TablespaceRecordName}
 }
 
 // checkRoleToKeep fails if Ferryman must repair the server's role before it stops managing it.

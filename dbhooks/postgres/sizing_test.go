@@ -18,7 +18,7 @@ func TestSizeFor(t *testing.T) {
 		{1024 * gibibyte, 10000 * gibibyte, 64 * gibibyte, "16384MB"},
 	} {
 		got := sizeFor(tt.memory, tt.disk, 3)
-		if fixedMemory(got) != tt.buffers || got["max_wal_size"] != tt.wal {
+		if fixedMemory(got) != tt.buffers || got["max_wal_size"] != tt.wal || got["max_wal_senders"] != "16" {
 			t.Errorf("%s of memory and %s of disk: got %v", tt.memory.Human(), tt.disk.Human(), got)
 		}
 		for name, value := range got {

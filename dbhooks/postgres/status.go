@@ -64,9 +64,9 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	if !out.Writable && !st.FollowsRemote() {
 		e.collations.Describe(&out)
 	}
-	if !out.Writable {
-		if lost := e.data.CheckTablespaces(data); lost != nil {
-			out.Incompatible, out.HostChanged = lost.Error(), false
+	if lost := e.data.CheckTablespaces(data); lost != nil {
+		if out.Damaged = lost.Error(); !out.Writable {
+			out.Incompatible, out.HostChanged = out.Damaged, false
 		}
 	}
 	if out.Detail != nil {

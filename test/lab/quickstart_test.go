@@ -122,6 +122,8 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 			"ferryman setup; systemctl restart ferryman")
 	}
 	s.awaitOutputOnAll(t, localPsql+"'table dropped'", "7")
+	s.awaitOutputOnAll(t, localPsql+`"select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver `+
+		`where status = 'streaming' and conninfo ~ 'verify-full')"`, "t")
 }
 
 func TestQuickStartKeepsVolumes(t *testing.T) {

@@ -26,7 +26,8 @@ import (
 // the agent therefore trusts only a change that it sees under one postmaster.
 
 const (
-	tablespaceRecordName = "ferryman-tablespaces.json"
+	// TablespaceRecordName is the file that holds a tablespaceRecord.
+	TablespaceRecordName = "ferryman-tablespaces.json"
 	// failoverPatience is how long a primary that has lost tables stays down to be replaced. If no
 	// replica can do that, it is better to serve the other tables.
 	failoverPatience = time.Minute
@@ -34,9 +35,8 @@ const (
 
 type tablespaceRecord struct {
 	Populated map[string]tablespaceState `json:"populated,omitempty"` // by OID
-	// Refusal is why the last start was refused, and Since is when a start first met a problem.
-	Refusal string    `json:"refusal,omitempty"`
-	Since   time.Time `json:"since,omitzero"`
+	// Since is when a start first found a loss.
+	Since time.Time `json:"since,omitzero"`
 }
 
 // tablespaceState describes the version directory of a tablespace that has tables or indexes.
@@ -51,14 +51,14 @@ type tablespaceState struct {
 }
 
 func (d *Dir) loadTablespaces() tablespaceRecord {
-	return fsutil.LoadRecord[tablespaceRecord](d.cfg.Dir, tablespaceRecordName)
+	return fsutil.LoadRecord[tablespaceRecord](d.cfg.Dir, TablespaceRecordName)
 }
 
 func (d *Dir) saveTablespaces(r tablespaceRecord) error {
-	if len(r.Populated) == 0 && r.Refusal == "" {
-		return fsutil.RemoveFiles(d.cfg.Dir, tablespaceRecordName)
+	if len(r.Populated) == 0 {
+		return fsutil.RemoveFiles(d.cfg.Dir, TablespaceRecordName)
 	}
-	return fsutil.SaveRecord(d.cfg.Dir, tablespaceRecordName, r)
+	return fsutil.SaveRecord(d.cfg.Dir, TablespaceRecordName, r)
 }
 
 // RecordTablespaces notes which tablespaces of a running server have tables, or have lost them. One
@@ -74,10 +74,10 @@ func (d *Dir) RecordTablespaces(data string) error {
 		case dir == "":
 			t.Missing = t.Missing || t.Postmaster == started
 		case t.isOlderThan(dir) && started > 0 && born >= started:
-			t.Recreated = true
+			t.Born, t.Recreated = born, true
 		default:
 			if populated, err := hasRelations(dir); populated || err == nil {
-				t, keep = tablespaceState{Name: filepath.Base(dir), Born: born, Postmaster: started}, populated
+				t, keep = tablespaceState{Name: filepath.Base(dir), Born: max(born, t.Born), Postmaster: started}, populated
 			}
 		}
 		if keep {
@@ -118,38 +118,46 @@ func (r tablespaceRecord) loss(data string) error {
 	return nil
 }
 
-// AdmitStart fails if the server must stay down, because its replay would write to the wrong disk.
-// It records its result for StartRefusal.
-func (d *Dir) AdmitStart(st State, cluster dbhooks.ClusterInfo, data string, now time.Time) error {
+// AdmitStart updates the record of a stopped server. It fails if the server must stay down, because
+// its replay would write to the wrong disk.
+func (d *Dir) AdmitStart(st State, now time.Time) error {
+	data, err := d.Path()
+	cluster, unreadable := dbhooks.ReadClusterInfo(d.cfg.Dir)
+	if err != nil || unreadable != nil {
+		return cmp.Or(err, unreadable)
+	}
 	r, replica := d.loadTablespaces(), !st.Primary && (st.From != "" || st.FollowsRemote())
 	for _, v := range tablespaces(data) {
 		t, populated := r.Populated[v.OID()]
-		if dir, err := v.versionDir(data); populated && err == nil {
-			// After a clean shutdown, a new directory is an operator's copy.
-			t.Missing, t.Recreated = dir == "", t.Recreated || replica && t.isOlderThan(dir) && hasCrashed(data)
-			r.Populated[v.OID()] = t
+		dir, err := v.versionDir(data)
+		switch {
+		case !populated || err != nil:
+			continue
+		case !t.isOlderThan(dir):
+		case cluster.Paused || fsutil.HasAny(data, "backup_label"): // an operator's restore
+			t.Born, t.Recreated = fsutil.BirthTime(dir), false
+		default: // an operator's copy, unless a replay has ended in a crash
+			t.Born, t.Recreated = fsutil.BirthTime(dir), t.Recreated || (replica || t.Missing) && hasCrashed(data)
 		}
+		t.Missing = dir == ""
+		r.Populated[v.OID()] = t
 	}
-	problem := r.loss(data)
-	if replica {
-		problem = cmp.Or(checkDisks(data), problem)
-	}
-	if r.Since = cmp.Or(r.Since, now); problem == nil {
+	lost := r.loss(data)
+	if r.Since = cmp.Or(r.Since, now); lost == nil {
 		r.Since = time.Time{}
 	}
-	mayBeReplaced := cluster.AutomaticFailover && len(cluster.Members) > 1 && now.Sub(r.Since).Abs() < failoverPatience
-	if r.Refusal = ""; problem != nil && !cluster.Paused && (!cluster.Primary || mayBeReplaced) {
-		r.Refusal = problem.Error()
+	saved := d.saveTablespaces(r) == nil // otherwise a primary would wait forever
+	switch {
+	case cluster.Paused:
+	case replica:
+		return cmp.Or(checkDisks(data), lost)
+	case cluster.Epoch > st.Epoch && !cluster.Primary: // it has been replaced
+		return lost
+	case saved && cluster.AutomaticFailover && len(cluster.Members) > 1 && now.Sub(r.Since).Abs() < failoverPatience:
+		return lost
 	}
-	// Without the record, a primary would wait forever.
-	if unsaved := d.saveTablespaces(r); r.Refusal == "" || unsaved != nil && cluster.Primary {
-		return nil
-	}
-	return problem
+	return nil
 }
-
-// StartRefusal returns why AdmitStart refused the last start, or "".
-func (d *Dir) StartRefusal() string { return d.loadTablespaces().Refusal }
 
 func hasCrashed(data string) bool {
 	held, err := control.Read(data)

@@ -23,6 +23,7 @@ func TestLostTablespaceKeepsAServerDown(t *testing.T) {
 	}{
 		"a replica":        {"5/16400", info{}, true, true},
 		"a primary":        {"5/16400", info{Primary: true, AutomaticFailover: true, Members: pair}, true, false},
+		"a former primary": {"5/16400", info{Epoch: 2}, true, true},
 		"manual failover":  {"5/16400", info{Primary: true, Members: pair}, false, false},
 		"the only node":    {"5/16400", info{Primary: true, AutomaticFailover: true}, false, false},
 		"a pause":          {"5/16400", info{Paused: true}, false, false},
@@ -32,13 +33,17 @@ func TestLostTablespaceKeepsAServerDown(t *testing.T) {
 	} {
 		root, now := t.TempDir(), time.Now()
 		d, data, dir := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data", root+"/"+testVersionDir
+		var st State
+		if !tt.cluster.Primary && tt.cluster.Epoch == 0 {
+			st.From = pair[0]
+		}
 		start := func(when string, after time.Duration, refused bool) {
-			if err := d.AdmitStart(State{}, tt.cluster, data, now.Add(after)); (err != nil) != refused || (d.StartRefusal() != "") != refused {
-				t.Errorf("%s, %s: got %v, and recorded %q", name, when, err, d.StartRefusal())
+			if err := d.AdmitStart(st, now.Add(after)); (err != nil) != refused {
+				t.Errorf("%s, %s: got %v", name, when, err)
 			}
 		}
 		plant(t, root, "data/PG_VERSION", testVersionDir+"/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1", testVersionDir+"/5/16500_init")
-		if err := errors.Join(d.RecordTablespaces(data), os.Rename(dir, root+"/disk")); err != nil {
+		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), os.Rename(dir, root+"/disk")); err != nil {
 			t.Fatal(err)
 		}
 		start("at first", 0, tt.atFirst)
@@ -55,16 +60,18 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 		t.Skip("the file system has no creation times")
 	}
 	for events, lost := range map[string]bool{
-		"unmount check":                    true,
-		"unmount check mount check":        false,
-		"unmount create check":             true,
-		"unmount create check mount check": true, // the replayed changes are on the other disk
-		"unmount create crash":             true,
-		"unmount create restart check":     false, // an operator's copy
-		"unmount restart check":            false, // only the agent may lack the mount
-		"unreadable check unmount check":   true,
-		"unmount create check drop":        false,
-		"drop-tables check unmount check":  false,
+		"unmount check":                              true,
+		"unmount check mount check":                  false,
+		"unmount create check":                       true,
+		"unmount create check mount check":           true, // the replayed changes are on the other disk
+		"unmount create crash":                       true,
+		"unmount create restart check":               false, // an operator's copy
+		"unmount restart check":                      false, // only the agent may lack the mount
+		"unreadable check unmount check":             true,
+		"unmount restore crash":                      false,
+		"unmount primary-crash create primary-crash": true,
+		"unmount create check drop":                  false,
+		"drop-tables check unmount check":            false,
 	} {
 		root := t.TempDir()
 		d, data, dir := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data", root+"/"+testVersionDir
@@ -81,7 +88,11 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 				err = fsutil.RemoveFiles(data, "postmaster.pid")
 				plant(t, data, "postmaster.pid")
 			case "crash":
-				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}}, dbhooks.ClusterInfo{}, data, time.Now())
+				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}}, time.Now())
+			case "primary-crash":
+				_ = d.AdmitStart(State{}, time.Now())
+			case "restore":
+				plant(t, root, "data/backup_label", testVersionDir+"/5/16400")
 			case "unmount":
 				err = os.Rename(dir, root+"/disk")
 			case "mount":

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/model"
 )
@@ -45,6 +46,16 @@ func TestSilenceEndsWithAMessageFromASynchronousStandby(t *testing.T) {
 		}
 		if got := m.Silence(in, now.Add(time.Duration(i)*time.Second)); got != tt.want {
 			t.Errorf("observation %d: got %s, want %s", i, got, tt.want)
+		}
+	}
+}
+
+func TestReplayProgressCountsFromItsBeginning(t *testing.T) {
+	t.Parallel()
+	var m Monitor
+	for _, tt := range []struct{ lsn, want model.Bytes }{{5000, 0}, {5300, 300}, {4000, 0}, {4100, 100}} {
+		if got := m.ReplayedSoFar(&model.Work{What: postmaster.Replaying, Done: tt.lsn}).Done; got != tt.want {
+			t.Errorf("at %d: got %d, want %d", tt.lsn, got, tt.want)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
@@ -148,8 +149,8 @@ func (k *Checker) CheckPromotionFromDisk(
 		if _, err := st.Promote(args.Epoch); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
-		if why := k.data.StartRefusal(); why != "" {
-			result.Blockers = append(result.Blockers, why)
+		if err := k.data.AdmitStart(st, time.Now()); err != nil {
+			result.Blockers = append(result.Blockers, err.Error())
 		}
 		if !args.Alone {
 			result.Blockers = append(result.Blockers, postmaster.ErrNotRunning.Error())

@@ -8,7 +8,7 @@ waits:
   agent-lost: An agent is unreachable, but its database is still replicating. Restart the agent.
   backoff: A step failed and will be retried after a delay.
   bake: The canary is being observed for `rollout.bake`.
-  blocked: The database reports that it must not be stopped now, or the primary cannot report what a switchover would lose.
+  blocked: The database reports that it must not be stopped or copied now, or the primary cannot report what a switchover would lose.
   budget: Stopping another node would exceed `rollout.maxUnavailable`.
   busy: Another step on the node, or another Raft membership change, must finish first.
   cannot-start: A replica keeps exiting. Check its server log.
@@ -216,6 +216,7 @@ status:
   differs: Behaviour that would change if the primary role moved to or from this instance.
   earlier: The last few values of `before`, newest first. Set by the agent.
   diskFailed: The disk hangs or rejects writes, so a failover does not wait for a restart.
+  damaged: Why a part of the data is missing, with the remedy. The service is not restarted, backed up or cloned. A replica also sets `incompatible`.
   hostChanged: The cause of `incompatible` is a change to this host since the replica last reached the primary.
   incompatible: Why this replica would misread the primary's data. It gets no reads, and is promoted only by name.
   diverged: The instance has changes that are not in the primary's history.

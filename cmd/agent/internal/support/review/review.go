@@ -90,7 +90,7 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 		}
 	}
 	for _, svc := range v.Status.Services {
-		if why := svc.Instance.Incompatible; why != "" {
+		if why := svc.Instance.Incompatible; why != "" && svc.Instance.Damaged == "" { // a warning reports damage
 			add("failover", "%s is promoted only by name: %s", why+"; use the same OS release on all hosts")
 		}
 		for _, warning := range svc.Instance.Warnings {

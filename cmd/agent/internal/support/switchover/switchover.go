@@ -93,7 +93,7 @@ func Differences(r model.Report, to string) (all []string) {
 		for _, what := range svc.Instance.Unreplicated {
 			all = append(all, r.State.Members[id].Name+": a switchover will lose "+what)
 		}
-		if why := svc.Instance.Incompatible; why != "" {
+		if why := svc.Instance.Incompatible; why != "" && svc.Instance.Damaged == "" { // damage is a blocker
 			all = append(all, r.State.Members[id].Name+": "+why+"; rebuild them with REINDEX before clients write")
 		}
 		for _, what := range svc.Instance.Differs {
