@@ -139,6 +139,8 @@ func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 	committed := func(sw *switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true }
 	try(t, []row{
 		{"the primary waits while the node starts", ahead(10 * time.Second), "start n2", "comparing"},
+		{"a replica with less data does not take over meanwhile", ahead(10*time.Second).
+			instance("n3", func(in *instance) { in.Position = 72 }), "start n2", "primary-behind"},
 		{"the primary also waits after a switchover", ahead(time.Second).switching(committed), "end-switchover; start n2", ""},
 		{"after a minute the primary is promoted and data loss is reported", ahead(time.Minute), "want n2 active lost; promote n1 epoch 3; start n2", ""},
 	})

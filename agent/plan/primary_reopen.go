@@ -81,7 +81,7 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("primary-behind", n.ID(), "the primary %s restarted with %s, which is less than it had written, and "+
 			"%s; bring %s back, or accept the data loss with `ferryman failover --primary-is-dead`",
 			n.Name(), facts.DataText(in), v.Reason, missingReplicas(c))
-	} else if absent, found := positions.AbsentReplicaAhead(c); found {
+	} else if absent, found := positions.AbsentReplicaAhead(c, positions.PrimaryInstance(c)); found {
 		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
 			describeAbsence(c, absent))
 	} else {
@@ -116,7 +116,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	}
 	// A leaving node may take over, but only until the others have replicated its data.
 	leaving := to.Member.Want == model.WantLeaving
-	switch {
+	switch absent, expected := positions.AbsentReplicaAhead(c, c.ServiceOn(to).Instance); {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
 		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
 			"already being made writable", behind, primary.Name())
@@ -136,6 +136,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == to.ID() && st.Op == model.OpFence }):
 		p.wait("comparing", primary.ID(), "%s; waiting for the fence operation on that node to finish", behind)
+	case expected:
+		blocked("%s has even more: wait until it responds again", absent.Name())
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
 			"positions", behind, reportAge)

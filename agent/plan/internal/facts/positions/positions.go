@@ -207,7 +207,7 @@ func ComparePrimary(c *facts.Cluster) election.Verdict {
 
 // PrimaryMayReopen reports whether no replica has or may have data that the primary must wait for.
 func PrimaryMayReopen(c *facts.Cluster) bool {
-	_, absent := AbsentReplicaAhead(c)
+	_, absent := AbsentReplicaAhead(c, PrimaryInstance(c))
 	return !absent && ComparePrimary(c) == election.Verdict{Outcome: election.Promote, Node: c.State.Primary.Node}
 }
 
@@ -258,9 +258,9 @@ func ExpectedReplica(c *facts.Cluster) string {
 	return ""
 }
 
-// AbsentReplicaAhead returns a member that is known to be ahead of the primary and is expected to
-// respond again.
-func AbsentReplicaAhead(c *facts.Cluster) (upgrade.Node, bool) {
+// AbsentReplicaAhead returns a member that is known to be ahead of the instance that is about to
+// accept writes, and is expected to respond again.
+func AbsentReplicaAhead(c *facts.Cluster, next model.Instance) (upgrade.Node, bool) {
 	for _, n := range c.Serving {
 		in, live := c.LiveInstance(n)
 		if live || n.Primary || !n.Settings.Promotable() {
@@ -271,7 +271,7 @@ func AbsentReplicaAhead(c *facts.Cluster) (upgrade.Node, bool) {
 		}
 		justSilent := !n.View.Reachable && in.Running && in.Role == model.RoleReplica &&
 			c.UnreachableFor(n) < facts.SurveyPatience
-		if (justSilent || startsBesideRestartedPrimary(c, n)) && in.History != "" && IsAhead(c, in, PrimaryInstance(c)) {
+		if (justSilent || startsBesideRestartedPrimary(c, n)) && in.History != "" && IsAhead(c, in, next) {
 			return n, true
 		}
 	}
