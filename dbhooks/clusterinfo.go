@@ -26,10 +26,6 @@ type ClusterInfo struct {
 	Histories []string `json:"histories,omitempty"`
 	// Epoch is the epoch of the cluster's current primary.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// Primary reports that this service is that primary, whether or not it accepts writes yet.
-	Primary bool `json:"primary,omitempty"`
-	// AutomaticFailover reports that a primary which stays down is replaced without an operator.
-	AutomaticFailover bool `json:"automaticFailover,omitempty"`
 	// Settings are this node's settings in the desired state.
 	Settings model.NodeSettings `json:"settings,omitzero"`
 	// ApplyDelays holds the applyDelay of each delayed member, by its address in Members.

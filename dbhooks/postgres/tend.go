@@ -140,14 +140,15 @@ func (e *Engine) tendServer(
 		}
 	}
 	if time.Since(e.upkeep.audited) >= serverconf.RecheckInterval {
-		e.settings.StartProblem(ctx, p.Data) // Status may have had no time left for it
+		e.settings.StartProblem(ctx, p.Data)           // Status may have had no time left for it
+		unrecorded := e.data.RecordTablespaces(p.Data) // VolumeWarnings reads the record
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
 			e.upkeep.overrides = slices.Concat(found, e.targetWarnings(in, p.Data), e.data.VolumeWarnings(p.Data),
 				e.versionWarnings(ctx, in)) // which also caches the version for the next start
 			e.upkeep.audited = time.Now()
 		}
-		err = errors.Join(err, failed, e.data.RecordTablespaces(p.Data))
+		err = errors.Join(err, failed, unrecorded)
 	}
 	checked, failed := e.slots.Tend(ctx, st, c, in, p)
 	if e.slots.FeedsReserve() {

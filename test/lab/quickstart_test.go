@@ -201,6 +201,20 @@ systemctl stop postgresql@15-main; `+layout+"; systemctl start postgresql@15-mai
 	s.awaitOutput(t, "n2", "status", `(?s)gets\s+no\s+reads.*directory\s+is\s+new`)
 	s.runBlock(t, "n2", "ferryman reinit n1 --yes")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept, later'", "102")
+
+	// An agent whose unit keeps a replaced disk says so, and does not take the tablespace for lost.
+	s.runBlock(t, "n1", `systemctl stop ferryman postgresql@15-main; cd /; cp -a /srv /disk1; mount --bind /disk1 /srv
+systemctl start ferryman`)
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
+	s.runBlock(t, "n2", "ferryman pause")
+	s.run(t, "n1", "cd / && systemctl stop postgresql@15-main && cp -a /disk1 /disk2 && umount /srv && "+
+		"mount --bind /disk2 /srv && rm -r /disk1/ts/* && systemctl start postgresql@15-main")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
+	s.runBlock(t, "n2", "ferryman resume")
+	s.awaitOutput(t, "n2", "status", `sees\s+another\s+disk`)
+	s.run(t, "n1", "systemctl kill -s KILL postgresql@15-main && systemctl restart ferryman")
+	s.onAll(t, localPsql+"'insert into kept values (103)' || true")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "103")
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {

@@ -13,6 +13,9 @@ type Mount struct {
 	// OntoItself is set for a bind mount that shows the directory which it covers. systemd makes
 	// one for each of a unit's ReadWritePaths.
 	OntoItself bool
+
+	id, parent, device string
+	root               string // the directory of the file system that appears at Point; "" if unknown
 }
 
 // ParseMounts returns the mounts of a mountinfo file, in order. See proc_pid_mountinfo(5).
@@ -26,8 +29,12 @@ func ParseMounts(mountinfo string) (mounts []Mount) {
 		}
 	}
 	for _, f := range lines {
-		parent := byID[f[parentID]]
+		parent, shown := byID[f[parentID]], UnescapeMountPath(f[root])
+		if strings.Contains(strings.Join(f, " "), " - nfs") { // NFS reports "/" for every bind mount
+			shown = ""
+		}
 		mounts = append(mounts, Mount{
+			id: f[id], parent: f[parentID], device: f[device], root: shown,
 			Point:    UnescapeMountPath(f[point]),
 			ReadOnly: slices.Contains(strings.Split(f[options]+","+f[len(f)-1], ","), "ro"),
 			OntoItself: parent != nil && f[id] != f[parentID] && parent[device] == f[device] &&
@@ -35,6 +42,34 @@ func ParseMounts(mountinfo string) (mounts []Mount) {
 		})
 	}
 	return mounts
+}
+
+// Origin returns the device and the path on it to which mounts lead a path without links, or "" if
+// they have no root.
+func Origin(mounts []Mount, path string) string {
+	at := slices.IndexFunc(mounts, func(m Mount) bool { return m.Point == "/" })
+	if at < 0 {
+		return ""
+	}
+	for range mounts {
+		// A mount hides its siblings that lie further down the path.
+		next := at
+		for i, m := range mounts {
+			onPath := m.Point == "/" || strings.HasPrefix(path+"/", m.Point+"/")
+			if i != at && m.parent == mounts[at].id && onPath && (next == at || len(m.Point) <= len(mounts[next].Point)) {
+				next = i
+			}
+		}
+		if next == at {
+			break
+		}
+		at = next
+	}
+	m := mounts[at]
+	if m.root == "" {
+		return m.device
+	}
+	return m.device + filepath.Join(m.root, strings.TrimPrefix(path, m.Point))
 }
 
 var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)

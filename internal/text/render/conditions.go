@@ -14,7 +14,9 @@ func conditions(in model.Instance) (lines []text) {
 		lines = append(lines, text{"gets no reads, and is promoted only by name: " + in.Incompatible, amber})
 	}
 	for _, warning := range in.Warnings {
-		lines = append(lines, text{warning, amber})
+		if warning != in.Incompatible {
+			lines = append(lines, text{warning, amber})
+		}
 	}
 	return lines
 }

@@ -181,11 +181,10 @@ func fromState(s model.State, self model.NodeID, service string) dbhooks.Cluster
 	slices.Sort(info.Members)
 	info.Members = slices.Compact(info.Members)
 	if s.Primary.Slot == service {
-		info.Epoch, info.Primary = s.Primary.Epoch, s.Primary.Node == self
-		info.AutomaticFailover = s.Primary.Lease != nil && s.FailoverMode() == model.FailoverAutomatic
+		info.Epoch = s.Primary.Epoch
 		// No engine needs the new epoch yet, and writing the file would delay the promotion.
 		if sw := s.Switchover; sw != nil && sw.Committed && !info.Paused {
-			info.Epoch, info.Primary = info.Epoch-1, sw.From == self
+			info.Epoch--
 		}
 		all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
 		info.Histories = slices.Compact(slices.DeleteFunc(all, func(h string) bool { return h == "" }))

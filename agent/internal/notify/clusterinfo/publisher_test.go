@@ -48,15 +48,3 @@ func TestOnlyTheLeavingNodeIsReportedAsLeaving(t *testing.T) {
 		}
 	}
 }
-
-func TestPrimaryIsPublishedWithItsEpoch(t *testing.T) {
-	t.Parallel()
-	for want, switchover := range map[model.NodeID]*model.Switchover{"a": {From: "a", Committed: true}, "b": nil} {
-		s := model.State{Switchover: switchover, Primary: model.Primary{Node: "b", Slot: "db", Epoch: 5}}
-		for _, id := range []model.NodeID{"a", "b"} {
-			if got := fromState(s, id, "db"); got.Primary != (id == want) || got.AutomaticFailover {
-				t.Errorf("%s got %+v; want primary %s, and no automatic failover without a lease", id, got, want)
-			}
-		}
-	}
-}

@@ -261,7 +261,7 @@ func (j *Job) create(ctx context.Context) (string, error) {
 	}
 	if st, data, err := j.manager.data.Load(); err != nil {
 		return "", err
-	} else if err := j.manager.data.CheckTablespaces(data); err != nil { // it would expire a complete backup
+	} else if err := j.manager.data.CheckCopyable(data); err != nil {
 		return "", err
 	} else if j.Second && st.FollowsRemote() {
 		return j.backUpStandby(ctx)

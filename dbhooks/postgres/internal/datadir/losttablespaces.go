@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -21,31 +20,18 @@ import (
 // PostgreSQL runs with an empty tablespace, and its replay recreates the directory and the pages
 // that it touches. The tables then silently lack all others. An empty tablespace is normal, though,
 // if it is only for temporary files, so the agent records which ones have tables.
-//
-// The agent's unit may not show a disk that was mounted after its start. While the server runs,
-// the agent therefore trusts only a change that it sees under one postmaster.
 
-const (
-	// TablespaceRecordName is the file that holds a tablespaceRecord.
-	TablespaceRecordName = "ferryman-tablespaces.json"
-	// failoverPatience is how long a primary that has lost tables stays down to be replaced. If no
-	// replica can do that, it is better to serve the other tables.
-	failoverPatience = time.Minute
-)
+// TablespaceRecordName is the file that holds a tablespaceRecord.
+const TablespaceRecordName = "ferryman-tablespaces.json"
 
-type tablespaceRecord struct {
-	Populated map[string]tablespaceState `json:"populated,omitempty"` // by OID
-	// Since is when a start first found a loss.
-	Since time.Time `json:"since,omitzero"`
-}
+// tablespaceRecord is indexed by OID.
+type tablespaceRecord map[string]tablespaceState
 
 // tablespaceState describes the version directory of a tablespace that has tables or indexes.
 type tablespaceState struct {
-	Name string `json:"name"`
-	// The birth times of the directory, and of postmaster.pid when the directory was last seen.
-	Born       int64 `json:"born,omitempty"`
-	Postmaster int64 `json:"postmaster,omitempty"`
-	Missing    bool  `json:"missing,omitempty"`
+	Name    string `json:"name"`
+	Born    int64  `json:"born,omitempty"`
+	Missing bool   `json:"missing,omitempty"`
 	// Recreated lasts until the data are replaced, because the old files lack the replayed changes.
 	Recreated bool `json:"recreated,omitempty"`
 }
@@ -55,7 +41,7 @@ func (d *Dir) loadTablespaces() tablespaceRecord {
 }
 
 func (d *Dir) saveTablespaces(r tablespaceRecord) error {
-	if len(r.Populated) == 0 {
+	if len(r) == 0 {
 		return fsutil.RemoveFiles(d.cfg.Dir, TablespaceRecordName)
 	}
 	return fsutil.SaveRecord(d.cfg.Dir, TablespaceRecordName, r)
@@ -64,28 +50,28 @@ func (d *Dir) saveTablespaces(r tablespaceRecord) error {
 // RecordTablespaces notes which tablespaces of a running server have tables, or have lost them. One
 // that cannot be read keeps its entry.
 func (d *Dir) RecordTablespaces(data string) error {
+	if len(tablespaces(data)) > 0 && withTablespaces(data).checkMountsCurrent() != nil {
+		return nil // VolumeWarnings reports it
+	}
 	before, started := d.loadTablespaces(), fsutil.BirthTime(filepath.Join(data, "postmaster.pid"))
-	now := tablespaceRecord{Populated: map[string]tablespaceState{}}
+	now := tablespaceRecord{}
 	for _, v := range tablespaces(data) {
-		t, keep := before.Populated[v.OID()]
+		t, keep := before[v.OID()]
 		dir, err := v.versionDir(data)
 		switch born := fsutil.BirthTime(dir); {
 		case err != nil, t.Recreated:
 		case dir == "":
-			t.Missing = t.Missing || t.Postmaster == started
+			t.Missing = true
 		case t.isOlderThan(dir) && started > 0 && born >= started:
 			t.Born, t.Recreated = born, true
 		default:
 			if populated, err := hasRelations(dir); populated || err == nil {
-				t, keep = tablespaceState{Name: filepath.Base(dir), Born: max(born, t.Born), Postmaster: started}, populated
+				t, keep = tablespaceState{Name: filepath.Base(dir), Born: born}, populated
 			}
 		}
 		if keep {
-			now.Populated[v.OID()] = t
+			now[v.OID()] = t
 		}
-	}
-	if now.loss(data) != nil {
-		now.Since = before.Since
 	}
 	return d.saveTablespaces(now)
 }
@@ -99,8 +85,8 @@ func (t tablespaceState) isOlderThan(dir string) bool {
 func (d *Dir) CheckTablespaces(data string) error { return d.loadTablespaces().loss(data) }
 
 func (r tablespaceRecord) loss(data string) error {
-	for _, oid := range slices.Sorted(maps.Keys(r.Populated)) {
-		t, link := r.Populated[oid], filepath.Join(data, TablespaceLinks, oid)
+	for _, oid := range slices.Sorted(maps.Keys(r)) {
+		t, link := r[oid], filepath.Join(data, TablespaceLinks, oid)
 		if !t.Missing && !t.Recreated {
 			continue
 		}
@@ -113,22 +99,26 @@ func (r tablespaceRecord) loss(data string) error {
 			remedy = "its directory is new, so its tables may lack rows;"
 		}
 		return fmt.Errorf("the tablespace in %s has lost its files; %s run `ferryman reinit` for this node once "+
-			"another is the primary (see docs/postgresql/data-directories.md)", cmp.Or(location, link), remedy)
+			"another is the primary. If no node has the files, see docs/postgresql/data-directories.md", cmp.Or(location, link), remedy)
 	}
 	return nil
 }
 
 // AdmitStart updates the record of a stopped server. It fails if the server must stay down, because
-// its replay would write to the wrong disk.
-func (d *Dir) AdmitStart(st State, now time.Time) error {
+// its replay would write to the wrong disk. A primary would also reuse the pages that it lacks, and
+// so overwrite their rows on the intact replicas.
+func (d *Dir) AdmitStart(st State) error {
 	data, err := d.Path()
 	cluster, unreadable := dbhooks.ReadClusterInfo(d.cfg.Dir)
 	if err != nil || unreadable != nil {
 		return cmp.Or(err, unreadable)
 	}
+	if withTablespaces(data).checkMountsCurrent() != nil {
+		return nil // the server's own unit repeats the check
+	}
 	r, replica := d.loadTablespaces(), !st.Primary && (st.From != "" || st.FollowsRemote())
 	for _, v := range tablespaces(data) {
-		t, populated := r.Populated[v.OID()]
+		t, populated := r[v.OID()]
 		dir, err := v.versionDir(data)
 		switch {
 		case !populated || err != nil:
@@ -140,21 +130,15 @@ func (d *Dir) AdmitStart(st State, now time.Time) error {
 			t.Born, t.Recreated = fsutil.BirthTime(dir), t.Recreated || (replica || t.Missing) && hasCrashed(data)
 		}
 		t.Missing = dir == ""
-		r.Populated[v.OID()] = t
+		r[v.OID()] = t
 	}
-	lost := r.loss(data)
-	if r.Since = cmp.Or(r.Since, now); lost == nil {
-		r.Since = time.Time{}
-	}
-	saved := d.saveTablespaces(r) == nil // otherwise a primary would wait forever
+	_ = d.saveTablespaces(r) // a full disk must not keep the server down
 	switch {
 	case cluster.Paused:
 	case replica:
-		return cmp.Or(checkDisks(data), lost)
-	case cluster.Epoch > st.Epoch && !cluster.Primary: // it has been replaced
-		return lost
-	case saved && cluster.AutomaticFailover && len(cluster.Members) > 1 && now.Sub(r.Since).Abs() < failoverPatience:
-		return lost
+		return cmp.Or(withTablespaces(data).CheckMounted(), r.loss(data))
+	case len(cluster.Members) > 1:
+		return r.loss(data)
 	}
 	return nil
 }

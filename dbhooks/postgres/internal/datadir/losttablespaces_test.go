@@ -5,7 +5,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -14,44 +13,37 @@ import (
 const testVersionDir = "data/pg_tblspc/7/PG_15_1"
 
 func TestLostTablespaceKeepsAServerDown(t *testing.T) {
-	type info = dbhooks.ClusterInfo
-	pair := []string{"n1:5432", "n2:5432"}
+	replica, primary := State{}, State{}
+	replica.From, primary.Primary = "n1:5432", true
+	pair := dbhooks.ClusterInfo{Members: []string{"n1:5432", "n2:5432"}}
 	for name, tt := range map[string]struct {
-		file           string
-		cluster        info
-		atFirst, later bool // whether the start is refused
+		file    string
+		st      State
+		cluster dbhooks.ClusterInfo
+		refused bool
 	}{
-		"a replica":        {"5/16400", info{}, true, true},
-		"a primary":        {"5/16400", info{Primary: true, AutomaticFailover: true, Members: pair}, true, false},
-		"a former primary": {"5/16400", info{Epoch: 2}, true, true},
-		"manual failover":  {"5/16400", info{Primary: true, Members: pair}, false, false},
-		"the only node":    {"5/16400", info{Primary: true, AutomaticFailover: true}, false, false},
-		"a pause":          {"5/16400", info{Paused: true}, false, false},
-		"unlogged tables":  {"5/16500", info{}, false, false},
-		"temporary tables": {"5/t3_16400", info{}, false, false},
-		"temporary files":  {"pgsql_tmp/pgsql_tmp71.0", info{}, false, false},
+		"a replica":        {"5/16400", replica, pair, true},
+		"a primary":        {"5/16400", primary, pair, true},
+		"the only node":    {"5/16400", primary, dbhooks.ClusterInfo{}, false},
+		"a pause":          {"5/16400", replica, dbhooks.ClusterInfo{Paused: true}, false},
+		"unlogged tables":  {"5/16500", replica, pair, false},
+		"temporary tables": {"5/t3_16400", replica, pair, false},
+		"temporary files":  {"pgsql_tmp/pgsql_tmp71.0", replica, pair, false},
 	} {
-		root, now := t.TempDir(), time.Now()
-		d, data, dir := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data", root+"/"+testVersionDir
-		var st State
-		if !tt.cluster.Primary && tt.cluster.Epoch == 0 {
-			st.From = pair[0]
-		}
-		start := func(when string, after time.Duration, refused bool) {
-			if err := d.AdmitStart(st, now.Add(after)); (err != nil) != refused {
-				t.Errorf("%s, %s: got %v", name, when, err)
-			}
-		}
-		plant(t, root, "data/PG_VERSION", testVersionDir+"/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1", testVersionDir+"/5/16500_init")
-		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), os.Rename(dir, root+"/disk")); err != nil {
+		root := t.TempDir()
+		d, data := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data"
+		plant(t, root, "data/PG_VERSION", "data/pg_tblspc/7/PG_15_1/"+tt.file, "data/pg_tblspc/7/PG_14_1/5/1",
+			"data/pg_tblspc/7/PG_15_1/5/16500_init")
+		if err := errors.Join(dbhooks.WriteClusterInfo(root, tt.cluster), d.RecordTablespaces(data), d.AdmitStart(tt.st),
+			os.Rename(data+"/pg_tblspc/7/PG_15_1", root+"/disk"), d.RecordTablespaces(data)); err != nil {
 			t.Fatal(err)
 		}
-		start("at first", 0, tt.atFirst)
-		start("later", failoverPatience, tt.later)
-		if err := os.Rename(root+"/disk", dir); err != nil {
-			t.Fatal(err)
+		if err := d.AdmitStart(tt.st); (err != nil) != tt.refused {
+			t.Errorf("%s: got %v", name, err)
 		}
-		start("with the disk back", time.Hour, false)
+		if err := errors.Join(os.Rename(root+"/disk", data+"/pg_tblspc/7/PG_15_1"), d.AdmitStart(tt.st)); err != nil {
+			t.Errorf("%s, with the disk back: %v", name, err)
+		}
 	}
 }
 
@@ -66,7 +58,6 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 		"unmount create check mount check":           true, // the replayed changes are on the other disk
 		"unmount create crash":                       true,
 		"unmount create restart check":               false, // an operator's copy
-		"unmount restart check":                      false, // only the agent may lack the mount
 		"unreadable check unmount check":             true,
 		"unmount restore crash":                      false,
 		"unmount primary-crash create primary-crash": true,
@@ -88,9 +79,9 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 				err = fsutil.RemoveFiles(data, "postmaster.pid")
 				plant(t, data, "postmaster.pid")
 			case "crash":
-				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}}, time.Now())
+				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}})
 			case "primary-crash":
-				_ = d.AdmitStart(State{}, time.Now())
+				_ = d.AdmitStart(State{})
 			case "restore":
 				plant(t, root, "data/backup_label", testVersionDir+"/5/16400")
 			case "unmount":

@@ -22,7 +22,28 @@ import (
 // copy would be written to the wrong disk, where a later mount hides it.
 func (vs Volumes) CheckMounted() error {
 	fstab, _ := os.ReadFile("/etc/fstab") // without it, no disk is expected
-	return vs.checkMounted(string(fstab), "/proc/self/mountinfo")
+	return cmp.Or(vs.checkMountsCurrent(), vs.checkMounted(string(fstab), "/proc/self/mountinfo"))
+}
+
+// checkMountsCurrent fails if this process's systemd unit shows another disk than the host does. A
+// unit keeps a replaced disk if one of its ReadWritePaths lies below the mount point.
+func (vs Volumes) checkMountsCurrent() error {
+	if os.Getppid() != 1 || os.Getenv("INVOCATION_ID") == "" {
+		return nil
+	}
+	ownInfo, err := os.ReadFile("/proc/self/mountinfo")
+	hostInfo, hidden := os.ReadFile("/proc/1/mountinfo")
+	if err != nil || hidden != nil { // hidepid must not stop all backups and clones
+		return nil
+	}
+	own, host := files.ParseMounts(string(ownInfo)), files.ParseMounts(string(hostInfo))
+	for _, v := range append(Volumes{walVolume(vs.Data())}, vs...) {
+		if dir, err := filepath.EvalSymlinks(v.Dir); err == nil && files.Origin(own, dir) != files.Origin(host, dir) {
+			return fmt.Errorf("the agent sees another disk at %s than the host does; restart the agent, which keeps "+
+				"the mounts that it started with", dir)
+		}
+	}
+	return nil
 }
 
 func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
@@ -51,12 +72,15 @@ func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 // CheckComplete fails if a part of the database in data is missing: its disk is not mounted, or a
 // tablespace has lost its files.
 func (d *Dir) CheckComplete(data string) error {
-	return cmp.Or(checkDisks(data), d.CheckTablespaces(data))
+	return cmp.Or(withTablespaces(data).CheckMounted(), d.CheckTablespaces(data))
 }
 
-func checkDisks(data string) error {
-	return append(Volumes{{Dir: data}}, tablespaces(data)...).CheckMounted()
+// CheckCopyable fails if a backup of the files in data could silently lack rows.
+func (d *Dir) CheckCopyable(data string) error {
+	return cmp.Or(withTablespaces(data).checkMountsCurrent(), d.CheckTablespaces(data))
 }
+
+func withTablespaces(data string) Volumes { return append(Volumes{{Dir: data}}, tablespaces(data)...) }
 
 // missingDisk returns the one of the unmounted directories that should hold v, or "". If v has its
 // files anyway, the line in fstab is only left over from a former disk.

@@ -24,7 +24,7 @@ func (d *Dir) VolumeWarnings(data string) (all []string) {
 func (v Volume) describeUnwritable() string {
 	how := "run `sudo ferryman setup` and restart the agent"
 	if v.OID() != "" {
-		how = "add that directory to database.tablespace_dirs, " + how
+		how = "add that directory to database.tablespace_dirs if it is not listed, " + how
 	}
 	if belongsToAnotherUser(v.Dir) {
 		how = "mount its disk if that is missing, make the database's user its owner, " + how

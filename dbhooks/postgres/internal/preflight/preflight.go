@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
@@ -149,7 +148,7 @@ func (k *Checker) CheckPromotionFromDisk(
 		if _, err := st.Promote(args.Epoch); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
-		if err := k.data.AdmitStart(st, time.Now()); err != nil {
+		if err := k.data.AdmitStart(st); err != nil {
 			result.Blockers = append(result.Blockers, err.Error())
 		}
 		if !args.Alone {

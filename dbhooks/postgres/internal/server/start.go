@@ -47,7 +47,7 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 	}
 	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
 	if err == nil {
-		err = c.data.AdmitStart(st, time.Now())
+		err = c.data.AdmitStart(st)
 	}
 	if err == nil {
 		err = c.removeLeftovers(data)
