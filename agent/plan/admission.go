@@ -157,7 +157,7 @@ func (a *admission) checkBudget(st model.Step) (gate upgrade.Gate) {
 	case st.Op == model.OpClone || st.Op == model.OpRewind:
 		gate = checkClone(c, st)
 	}
-	if gate.Open() && st.Op.Disrupts() && !a.taken[st.Node] {
+	if gate.Open() && (stops || st.Op.Disrupts()) && !a.taken[st.Node] { // no drain without its stop
 		gate = upgrade.Room(c.State, a.taken, st.Node)
 	}
 	return gate

@@ -64,6 +64,7 @@ func TestMemberAdmissionMaintenanceAndRemoval(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
 			{"a leaving node is drained first", leaver("n4").service("n4", drains), "drain n4", ""},
+			{"a node is not drained while it could not be stopped", leaver("n4").service("n4", drains).open(model.OpDepart, "n3", nil), "", "budget"},
 			{"the database of a leaving node is stopped", leaver("n4"), "stop n4", ""},
 			{"the stop waits if the engine reports a blocker", leaver("n4").instance("n4", func(in *instance) { in.Blockers = []string{"it is copied"} }), "", "blocked"},
 			{"a non-voter is promoted before a leaving voter is demoted", leaver("n3").stopped("n3"), "vote n4", "vote"},
