@@ -78,7 +78,9 @@ func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatu
 	if !n.Primary && positions.UnreadableBy(c, svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
 		return !in.Streaming && health.PrimaryHealthy(c) && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
 	}
-	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(model.Target{})
+	// A rollout can assign the empty target: the host's programs without parameters.
+	assigned := c.State.Rollout.Open() && c.Rollout(model.PartDatabase).Goal().Target.For(svc.Tier).Equal(svc.Selected)
+	installed := svc.Selected.Version != "" || c.HasRoles() && (assigned || !svc.Selected.Equal(model.Target{}))
 	// A node that was prepared before the cluster had a primary may have any version.
 	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(model.Target{}))
 }
