@@ -37,9 +37,12 @@ func (m major) isStrandedStandby(n upgrade.Node) bool {
 // they serve reads until the previous node has been cloned.
 func (m major) whyNotReplaced(n upgrade.Node) string {
 	c := m.c
-	switch {
+	switch primary := c.PrimaryService().Instance; {
 	case c.State.Frozen != nil:
 		return "the cluster is not frozen"
+	case m.Nodes[n.ID()] == model.StageObsolete && c.PrimaryReachable() && health.RoleChange(c) == "" &&
+		primary.Running && primary.Writable && primary.Refuses != "":
+		return "" // only a clone can take over from a primary whose disk is full
 	case c.State.Standby == nil && !health.PrimaryHealthy(c):
 		return "the primary accepts writes"
 	case c.State.Standby == nil:
