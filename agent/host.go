@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
@@ -16,6 +18,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/nativebackup"
+	"ferryman/internal/host/mounts"
 	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
@@ -112,6 +115,22 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 			"Ferryman's own package on this host", model.ErrRefused, program, err)
 	}
 	return nil
+}
+
+// mountProblem returns why the agent or the guard sees other files than the database does, or "".
+func (h *host) mountProblem(i config.Instance) string {
+	err := mounts.CheckCurrent(os.Getpid())
+	if bus, ok := h.units.(*systemd.Bus); ok && err == nil && h.guard != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		if guard, _ := bus.Status(ctx, i.GuardUnit()); guard.PID > 0 {
+			err = mounts.CheckCurrent(guard.PID)
+		}
+	}
+	if err != nil {
+		return err.Error()
+	}
+	return ""
 }
 
 // permissionProblems returns what keeps the agent from controlling its units, or the guard from

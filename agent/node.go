@@ -89,6 +89,7 @@ type node struct {
 	localFile   *desired.FileWatcher
 	pending     *statusboard.Probe // the installed version that awaits a restart
 	configCheck *statusboard.Probe
+	mountCheck  *statusboard.Probe
 	hostProbe   *hostprobe.Probe
 	names       *hostname.Watcher
 	board       *statusboard.Board

@@ -56,7 +56,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		Group: g, Runner: n.runner,
 		CheckTrust: n.trust.CheckStep, AwaitPromise: n.lease.AwaitPromise, InformEngines: n.clusterInfo.Publish,
 	}
-	n.observer = &observe.Observer{Group: g, Runner: n.runner, Services: n.services}
+	n.observer = &observe.Observer{Group: g, Runner: n.runner, Services: n.services,
+		MountProblem: func() string { return n.host.mountProblem(cfg.Instance) }}
 
 	accepted := func() *model.Document {
 		if a := g.State().Accepted; a != nil {
@@ -130,6 +131,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		return launcher.PendingVersion(cfg.Instance.Qualify(launcher.RestartRequiredFile), n.deps.Version)
 	}}
 	n.configCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.configProblem}
+	n.mountCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.observer.MountProblem}
 	n.hostProbe = &hostprobe.Probe{
 		Instance: cfg.Instance, Services: n.services, Changed: n.statusChanged, Log: log,
 		Running:  func() []model.ServiceStatus { return n.runner.Status().Services },

@@ -15,6 +15,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
+	"ferryman/internal/host/mounts"
 	"ferryman/model"
 )
 
@@ -149,6 +150,12 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	w := r.watcher(args.Service)
 	if w == nil || w.svc.Backups == nil || r.deps.Repository == nil {
 		return nil, job, fmt.Errorf("backups of service %q: %w on this node", args.Service, model.ErrUnsupported)
+	}
+	// A copy to or from a replaced disk would succeed, but lack data.
+	if s.Op == model.OpBackupCreate || s.Op == model.OpRestoreCopy {
+		if err := mounts.CheckCurrent(os.Getpid()); err != nil {
+			return nil, job, err
+		}
 	}
 	var err error
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman/dbhooks/internal/files"
+	"ferryman/internal/host/mounts"
 )
 
 // The agent runs as the database's user, but systemd gives each of them its own view of the file
@@ -194,7 +194,7 @@ func depthIn(dirs []string, paths ...string) (depth int) {
 // isReadOnlyMount reports whether dir is on a read-only mount, according to a mountinfo file.
 func isReadOnlyMount(mountinfo, dir string) (readOnly bool) {
 	deepest := 1
-	for _, m := range files.ParseMounts(mountinfo) {
+	for _, m := range mounts.Parse(mountinfo) {
 		if depth := depthIn([]string{m.Point}, dir); depth >= deepest {
 			deepest, readOnly = depth, m.ReadOnly
 		}

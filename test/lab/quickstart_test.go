@@ -210,9 +210,13 @@ systemctl start ferryman`)
 	s.run(t, "n1", "cd / && systemctl stop postgresql@15-main && cp -a /disk1 /disk2 && umount /srv && "+
 		"mount --bind /disk2 /srv && rm -r /disk1/ts/* && systemctl start postgresql@15-main")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
+	s.awaitOutput(t, "n2", "status", `still\s+uses\s+the\s+old`)
+	if out, err := s.try("n2", "ferryman", "resume"); err == nil || !strings.Contains(out, "still uses the old") {
+		t.Fatalf("got %v: %s; want a refusal that names the disk", err, out)
+	}
+	s.run(t, "n1", "systemctl restart ferryman-guard ferryman")
 	s.runBlock(t, "n2", "ferryman resume")
-	s.awaitOutput(t, "n2", "status", `sees\s+another\s+disk`)
-	s.run(t, "n1", "systemctl kill -s KILL postgresql@15-main && systemctl restart ferryman")
+	s.run(t, "n1", "systemctl kill -s KILL postgresql@15-main")
 	s.onAll(t, localPsql+"'insert into kept values (103)' || true")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "103")
 }

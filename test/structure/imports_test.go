@@ -46,6 +46,7 @@ var folders = []struct {
 	{"internal/testing/schema", nil},
 	{"internal/host/atomicfile", nil},
 	{"internal/host/proc", nil},
+	{"internal/host/mounts", nil},
 	{"internal/host/child", nil},
 	{"internal/host/filelock", nil},
 	{"internal/host/diskspace", nil},
@@ -550,7 +551,7 @@ var modules = map[string][]string{
 var (
 	osHelpers = []string{
 		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
-		"internal/host/hostname", "internal/host/proc", "dbhooks/internal/files", "dbhooks/internal/locked",
+		"internal/host/hostname", "internal/host/mounts", "internal/host/proc", "dbhooks/internal/files", "dbhooks/internal/locked",
 	}
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",

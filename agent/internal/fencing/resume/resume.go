@@ -61,6 +61,11 @@ func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe
 
 // resolve sets r.Node if a new epoch has to begin.
 func resolve(s model.State, found []observe.Result, r model.Request) (model.Request, error) {
+	for _, o := range found {
+		if errors.Is(o.Err, model.ErrRefused) { // its fences would be written to a replaced disk
+			return r, fmt.Errorf("%s cannot be managed yet: %w", o.Member.Name, o.Err)
+		}
+	}
 	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {
 		return r, nil
 	}

@@ -24,6 +24,8 @@ type Observer struct {
 	Group    *peers.Group
 	Runner   *runner.Runner
 	Services []runner.Service
+	// MountProblem returns why this node cannot see its database's real files, or "".
+	MountProblem func() string
 }
 
 // Result is the status of a member's database, or the reason why it is unknown.
@@ -36,6 +38,9 @@ type Result struct {
 // Local returns the status of a database on this node.
 func (o *Observer) Local(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
 	if req.Fresh {
+		if why := o.MountProblem(); why != "" {
+			return model.Instance{}, fmt.Errorf("%w: %s", model.ErrRefused, why)
+		}
 		if err := o.Runner.Refresh(ctx); err != nil {
 			return model.Instance{}, err
 		}

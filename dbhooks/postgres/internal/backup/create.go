@@ -261,7 +261,7 @@ func (j *Job) create(ctx context.Context) (string, error) {
 	}
 	if st, data, err := j.manager.data.Load(); err != nil {
 		return "", err
-	} else if err := j.manager.data.CheckCopyable(data); err != nil {
+	} else if err := j.manager.data.CheckTablespaces(data); err != nil {
 		return "", err
 	} else if j.Second && st.FollowsRemote() {
 		return j.backUpStandby(ctx)
@@ -334,6 +334,11 @@ func (m *Manager) describeSource(ctx context.Context, addr string) (s backupSour
 // ServeBackup implements dbhooks.BackupServer. It runs the primary's part of a standby's backup.
 func (m *Manager) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
 	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
+		// pgBackRest takes the list of files from the primary, even for a standby's backup.
+		data, err := m.data.Path()
+		if err = cmp.Or(err, m.data.CheckTablespaces(data)); err != nil {
+			return err
+		}
 		return j.Tool.Serve(ctx, stream)
 	})
 }

@@ -51,14 +51,14 @@ func (d *Dir) saveTablespaces(r tablespaceRecord) error {
 // that cannot be read keeps its entry.
 func (d *Dir) RecordTablespaces(data string) error {
 	if len(tablespaces(data)) > 0 && withTablespaces(data).checkMountsCurrent() != nil {
-		return nil // VolumeWarnings reports it
+		return nil // the agent reports it
 	}
-	before, started := d.loadTablespaces(), fsutil.BirthTime(filepath.Join(data, "postmaster.pid"))
+	before, started := d.loadTablespaces(), birthTime(filepath.Join(data, "postmaster.pid"))
 	now := tablespaceRecord{}
 	for _, v := range tablespaces(data) {
 		t, keep := before[v.OID()]
 		dir, err := v.versionDir(data)
-		switch born := fsutil.BirthTime(dir); {
+		switch born := birthTime(dir); {
 		case err != nil, t.Recreated:
 		case dir == "":
 			t.Missing = true
@@ -78,7 +78,7 @@ func (d *Dir) RecordTablespaces(data string) error {
 
 // isOlderThan reports whether dir has replaced the recorded directory.
 func (t tablespaceState) isOlderThan(dir string) bool {
-	return t.Name == filepath.Base(dir) && t.Born > 0 && fsutil.BirthTime(dir) > t.Born
+	return t.Name == filepath.Base(dir) && t.Born > 0 && birthTime(dir) > t.Born
 }
 
 // CheckTablespaces fails if a tablespace is recorded as lost. It does not touch their disks.
@@ -125,9 +125,9 @@ func (d *Dir) AdmitStart(st State) error {
 			continue
 		case !t.isOlderThan(dir):
 		case cluster.Paused || fsutil.HasAny(data, "backup_label"): // an operator's restore
-			t.Born, t.Recreated = fsutil.BirthTime(dir), false
+			t.Born, t.Recreated = birthTime(dir), false
 		default: // an operator's copy, unless a replay has ended in a crash
-			t.Born, t.Recreated = fsutil.BirthTime(dir), t.Recreated || (replica || t.Missing) && hasCrashed(data)
+			t.Born, t.Recreated = birthTime(dir), t.Recreated || (replica || t.Missing) && hasCrashed(data)
 		}
 		t.Missing = dir == ""
 		r[v.OID()] = t

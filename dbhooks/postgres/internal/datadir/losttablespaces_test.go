@@ -48,7 +48,7 @@ func TestLostTablespaceKeepsAServerDown(t *testing.T) {
 }
 
 func TestTablespaceOfARunningServer(t *testing.T) {
-	if fsutil.BirthTime(t.TempDir()) == 0 {
+	if birthTime(t.TempDir()) == 0 {
 		t.Skip("the file system has no creation times")
 	}
 	for events, lost := range map[string]bool{
@@ -108,7 +108,7 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 // awaitLaterBirthTime returns after the next tick of the kernel's clock for files.
 func awaitLaterBirthTime(t *testing.T) {
 	dir := t.TempDir()
-	for first := fsutil.BirthTime(dir); fsutil.BirthTime(dir) == first; {
+	for first := birthTime(dir); birthTime(dir) == first; {
 		if err := errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700)); err != nil {
 			t.Fatal(err)
 		}

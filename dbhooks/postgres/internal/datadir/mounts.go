@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/host/mounts"
 )
 
 // CheckMounted fails if a volume's disk is not mounted. The database then only seems damaged, and a
@@ -25,25 +26,15 @@ func (vs Volumes) CheckMounted() error {
 	return cmp.Or(vs.checkMountsCurrent(), vs.checkMounted(string(fstab), "/proc/self/mountinfo"))
 }
 
-// checkMountsCurrent fails if this process's systemd unit shows another disk than the host does. A
-// unit keeps a replaced disk if one of its ReadWritePaths lies below the mount point.
+// checkMountsCurrent fails if this process sees a disk that the host has replaced.
 func (vs Volumes) checkMountsCurrent() error {
-	if os.Getppid() != 1 || os.Getenv("INVOCATION_ID") == "" {
-		return nil
-	}
-	ownInfo, err := os.ReadFile("/proc/self/mountinfo")
-	hostInfo, hidden := os.ReadFile("/proc/1/mountinfo")
-	if err != nil || hidden != nil { // hidepid must not stop all backups and clones
-		return nil
-	}
-	own, host := files.ParseMounts(string(ownInfo)), files.ParseMounts(string(hostInfo))
+	var dirs []string
 	for _, v := range append(Volumes{walVolume(vs.Data())}, vs...) {
-		if dir, err := filepath.EvalSymlinks(v.Dir); err == nil && files.Origin(own, dir) != files.Origin(host, dir) {
-			return fmt.Errorf("the agent sees another disk at %s than the host does; restart the agent, which keeps "+
-				"the mounts that it started with", dir)
+		if dir, err := filepath.EvalSymlinks(v.Dir); err == nil {
+			dirs = append(dirs, dir)
 		}
 	}
-	return nil
+	return mounts.CheckCurrent(os.Getpid(), dirs...)
 }
 
 func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
@@ -73,11 +64,6 @@ func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
 // tablespace has lost its files.
 func (d *Dir) CheckComplete(data string) error {
 	return cmp.Or(withTablespaces(data).CheckMounted(), d.CheckTablespaces(data))
-}
-
-// CheckCopyable fails if a backup of the files in data could silently lack rows.
-func (d *Dir) CheckCopyable(data string) error {
-	return cmp.Or(withTablespaces(data).checkMountsCurrent(), d.CheckTablespaces(data))
 }
 
 func withTablespaces(data string) Volumes { return append(Volumes{{Dir: data}}, tablespaces(data)...) }
@@ -116,7 +102,7 @@ func NeedsWALMount(data string) bool {
 // unmounted returns the mount points in fstab on which no disk is mounted.
 func unmounted(fstab, mountinfo string) (dirs []string) {
 	mounted := map[string]bool{"/": true}
-	for _, m := range files.ParseMounts(mountinfo) {
+	for _, m := range mounts.Parse(mountinfo) {
 		mounted[m.Point] = mounted[m.Point] || !m.OntoItself
 	}
 	for line := range strings.Lines(fstab) {
@@ -124,8 +110,8 @@ func unmounted(fstab, mountinfo string) (dirs []string) {
 		if len(f) < 2 || f[0][0] == '#' || !filepath.IsAbs(f[1]) {
 			continue
 		}
-		dir := files.UnescapeMountPath(f[1])
-		if mounted[dir] || dir == files.UnescapeMountPath(f[0]) { // resolving it could hang, as on NFS
+		dir := mounts.Unescape(f[1])
+		if mounted[dir] || dir == mounts.Unescape(f[0]) { // resolving it could hang, as on NFS
 			continue
 		}
 		// ProtectHome hides a mount point together with its mount.

@@ -9,7 +9,6 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
-	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -41,8 +40,8 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 	if c.Steps.PromotedFrom(in.History) {
 		return false
 	}
-	unreported := steplog.Failed(c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, model.OpPromote, 0))
-	explained := unreported && c.State.Order(own.History) > 0 && in.Position > own.Position
+	closed := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, model.OpPromote, 0)
+	explained := closed != nil && !closed.Outcome.Done() && c.State.Order(own.History) > 0 && in.Position > own.Position
 	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position >= last.Args.Position {
 		promoted, _ := c.Node(last.Node)
 		svc := c.ServiceOn(promoted)

@@ -1,0 +1,78 @@
+package mounts
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// CheckCurrent fails if the systemd unit of process pid shows another disk than the host does, at
+// one of dirs or, without dirs, at any of its ReadWritePaths. A unit keeps a disk that the host has
+// unmounted if one of those paths lies below the mount point.
+func CheckCurrent(pid int, dirs ...string) error {
+	if os.Getppid() != 1 || os.Getenv("INVOCATION_ID") == "" { // not a system service
+		return nil
+	}
+	own, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid))
+	host, hidden := os.ReadFile("/proc/1/mountinfo")
+	if err != nil || hidden != nil { // hidepid must not stop all backups and clones
+		return nil
+	}
+	if dir := firstOutdated(Parse(string(own)), Parse(string(host)), dirs); dir != "" {
+		return fmt.Errorf("the disk at %s was unmounted or replaced, but Ferryman still uses the old one; "+
+			"restart the units of the agent and the guard on that host", dir)
+	}
+	return nil
+}
+
+func firstOutdated(own, host []Mount, dirs []string) string {
+	if len(dirs) == 0 {
+		for _, m := range own {
+			if (m.OntoItself || m.isNFS()) && !m.ReadOnly && covering(own, m.Point) == m {
+				dirs = append(dirs, m.Point)
+			}
+		}
+	}
+	for _, dir := range dirs {
+		a, b := covering(own, dir), covering(host, dir)
+		// An automounter unmounts an idle disk, and mounts the same one again.
+		if a.id != "" && b.id != "" && b.kind != "autofs" && a.origin(dir) != b.origin(dir) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// covering returns the mount that holds a path without links, or the zero value without a root.
+func covering(all []Mount, path string) (at Mount) {
+	if root := slices.IndexFunc(all, func(m Mount) bool { return m.Point == "/" }); root >= 0 {
+		at = all[root]
+	}
+	for range all {
+		// A mount hides its siblings that lie further down the path.
+		next := at
+		for _, m := range all {
+			onPath := m.parent == at.id && m != at && (m.Point == "/" || strings.HasPrefix(path+"/", m.Point+"/"))
+			if onPath && (next == at || len(m.Point) <= len(next.Point)) {
+				next = m
+			}
+		}
+		if next == at {
+			break
+		}
+		at = next
+	}
+	return at
+}
+
+// origin returns the device, and the place on it, of a path in m.
+func (m Mount) origin(path string) string {
+	if m.isNFS() { // it reports the root "/" for every bind mount
+		return m.device
+	}
+	return m.device + filepath.Join(m.root, strings.TrimPrefix(path, m.Point))
+}
+
+func (m Mount) isNFS() bool { return m.kind == "nfs" || m.kind == "nfs4" }
