@@ -79,7 +79,9 @@ func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatu
 		return !in.Streaming && health.PrimaryHealthy(c) && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
 	}
 	// A rollout can assign the empty target: the host's programs without parameters.
-	assigned := c.State.Rollout.Open() && c.Rollout(model.PartDatabase).Goal().Target.For(svc.Tier).Equal(svc.Selected)
+	assigned := c.State.Rollout.Open() && slices.ContainsFunc(c.Rollout(model.PartDatabase).Carried, func(done model.Carried) bool {
+		return done.Node == n.ID() && done.Service == svc.Slot
+	})
 	installed := svc.Selected.Version != "" || c.HasRoles() && (assigned || !svc.Selected.Equal(model.Target{}))
 	// A node that was prepared before the cluster had a primary may have any version.
 	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(model.Target{}))
