@@ -161,8 +161,8 @@ type Instance struct {
 	// HostChanged reports that the cause of Incompatible is a change to this host since the replica
 	// last reached the primary, whose host may have changed in the same way.
 	HostChanged bool `json:"hostChanged,omitempty"`
-	// Damaged is why a part of this instance's data is missing, with the remedy. Ferryman does not
-	// restart, back up or clone it. A replica also reports this as Incompatible.
+	// Damaged is why a part of this instance's data is missing, with the remedy. Ferryman plans no
+	// restart, backup or clone of it. A replica also reports this as Incompatible.
 	Damaged string `json:"damaged,omitempty"`
 	// DiskFailed reports that the disk hangs or rejects writes, so that the server can be neither
 	// stopped nor restarted.

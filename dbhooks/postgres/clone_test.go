@@ -215,6 +215,25 @@ func TestCloneFromAStandby(t *testing.T) {
 	}
 }
 
+func TestCloneAvoidsAStandbyThatLostATablespace(t *testing.T) {
+	t.Parallel()
+	primary, standby := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
+	primary.start()
+	primary.must(model.OpInitialise, model.Args{})
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
+	primary.addTablespace()
+	standby.rejoins(model.OpClone, primary, 1)
+	primary.until("the standby has the tablespace", func(model.Instance) bool {
+		return primary.ask("select bool_and(replay_lsn = pg_current_wal_lsn()) from pg_stat_replication") == "t"
+	})
+	record := `{"` + standby.ask("select oid from pg_tablespace where spcname = 'ts'") + `": {"recreated": true}}`
+	succeed(t, os.WriteFile(standby.cfg.Dir+"/ferryman-tablespaces.json", []byte(record), 0o600))
+	n := newInstance(t, primary.cfg.Program, map[string]string{"clone_from": "replica"})
+	n.rejoins(model.OpClone, primary, 1)
+	n.cameFrom(primary.cfg.Address + " (" + standby.cfg.Address + " failed: a tablespace")
+	n.answers("select count(*) from spaced", "1000")
+}
+
 // recycles holds the statements that make a server without slots remove all its earlier WAL.
 var recycles = []string{"select pg_switch_wal()", "checkpoint", "select pg_switch_wal()", "checkpoint"}
 

@@ -30,7 +30,8 @@ func CheckCurrent(pid int, dirs ...string) error {
 func firstOutdated(own, host []Mount, dirs []string) string {
 	if len(dirs) == 0 {
 		for _, m := range own {
-			if (m.OntoItself || m.isNFS()) && !m.ReadOnly && covering(own, m.Point) == m {
+			inNFS := m.isNFS() && slices.ContainsFunc(own, func(p Mount) bool { return p.id == m.parent && p.device == m.device })
+			if (m.OntoItself || inNFS) && !m.ReadOnly && covering(own, m.Point) == m {
 				dirs = append(dirs, m.Point)
 			}
 		}

@@ -19,6 +19,7 @@ func TestFirstOutdated(t *testing.T) {
 		"a similar name":        {disk + bind, disk + "5 2 8:4 / /srv/t rw - ext4 d rw", ""},
 		"a private /tmp":        {"2 1 8:1 /tmp/private /tmp rw - ext4 a rw", "", ""},
 		"NFS":                   {nfs + inNFS, nfs, ""},
+		"NFS bound elsewhere":   {"5 1 0:50 / /backups rw - nfs4 nas:/b rw", "", ""},
 		"NFS that was replaced": {nfs + inNFS, disk, "/srv/ts"},
 		"an idle automount":     {nfs + inNFS, "2 1 0:40 / /srv rw shared:9 - autofs systemd-1 rw", ""},
 	} {

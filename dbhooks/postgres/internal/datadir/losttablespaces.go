@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -84,6 +85,13 @@ func (t tablespaceState) isOlderThan(dir string) bool {
 // CheckTablespaces fails if a tablespace is recorded as lost. It does not touch their disks.
 func (d *Dir) CheckTablespaces(data string) error { return d.loadTablespaces().loss(data) }
 
+// ListsRecreatedTablespace reports whether the text of another node's record has such an entry.
+func ListsRecreatedTablespace(record string) bool {
+	var r tablespaceRecord
+	return json.Unmarshal([]byte(record), &r) == nil &&
+		slices.ContainsFunc(slices.Collect(maps.Values(r)), func(t tablespaceState) bool { return t.Recreated })
+}
+
 func (r tablespaceRecord) loss(data string) error {
 	for _, oid := range slices.Sorted(maps.Keys(r)) {
 		t, link := r[oid], filepath.Join(data, TablespaceLinks, oid)
@@ -117,16 +125,17 @@ func (d *Dir) AdmitStart(st State) error {
 		return nil // the server's own unit repeats the check
 	}
 	r, replica := d.loadTablespaces(), !st.Primary && (st.From != "" || st.FollowsRemote())
+	labeled := fsutil.HasAny(data, "backup_label")
 	for _, v := range tablespaces(data) {
 		t, populated := r[v.OID()]
 		dir, err := v.versionDir(data)
 		switch {
 		case !populated || err != nil:
 			continue
-		case !t.isOlderThan(dir):
-		case cluster.Paused || fsutil.HasAny(data, "backup_label"): // an operator's restore
+		case dir == "":
+		case cluster.Paused && labeled, t.isOlderThan(dir) && (cluster.Paused || labeled): // an operator's restore
 			t.Born, t.Recreated = birthTime(dir), false
-		default: // an operator's copy, unless a replay has ended in a crash
+		case t.isOlderThan(dir): // an operator's copy, unless a replay has ended in a crash
 			t.Born, t.Recreated = birthTime(dir), t.Recreated || (replica || t.Missing) && hasCrashed(data)
 		}
 		t.Missing = dir == ""

@@ -59,6 +59,7 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 		"unmount create crash":                       true,
 		"unmount create restart check":               false, // an operator's copy
 		"unreadable check unmount check":             true,
+		"unmount create check pause restore crash":   false,
 		"unmount restore crash":                      false,
 		"unmount primary-crash create primary-crash": true,
 		"unmount create check drop":                  false,
@@ -82,6 +83,8 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}})
 			case "primary-crash":
 				_ = d.AdmitStart(State{})
+			case "pause":
+				err = dbhooks.WriteClusterInfo(root, dbhooks.ClusterInfo{Paused: true})
 			case "restore":
 				plant(t, root, "data/backup_label", testVersionDir+"/5/16400")
 			case "unmount":

@@ -40,6 +40,25 @@ func (m *Manager) donor(ctx context.Context, primary *session.Source, size model
 	return "", err
 }
 
+// builtinTablespaces counts pg_default and pg_global.
+const builtinTablespaces = 2
+
+// checkSourceTablespaces fails if the agent of a source has recorded a recreated tablespace, whose
+// copy would look intact. The record lies beside the configuration that the agent generates.
+func checkSourceTablespaces(ctx context.Context, c *session.Client) error {
+	const insufficientPrivilege = "42501"
+	var record string
+	err := c.Query(ctx, `select to_json(coalesce(pg_read_file(regexp_replace(current_setting('config_file'),
+		'[^/]*$', '`+datadir.TablespaceRecordName+`'), 0, 1000000, true), ''))`, &record)
+	switch {
+	case session.HasCode(err, insufficientPrivilege): // a standby cluster's source may only allow replication
+		return nil
+	case datadir.ListsRecreatedTablespace(record):
+		return fmt.Errorf("a tablespace on %s has lost its files; repair that node first", c.Addr)
+	}
+	return err
+}
+
 // BaseBackup copies an instance, with the WAL that the copy needs. If slot is empty, the WAL is
 // streamed through a temporary slot.
 func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.Volumes) error {
@@ -58,6 +77,9 @@ func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.
 	var locations map[string]string
 	err = c.Query(ctx, "select json_object_agg(oid, pg_tablespace_location(oid)) from pg_tablespace",
 		&locations)
+	if err == nil && len(locations) > builtinTablespaces {
+		err = checkSourceTablespaces(ctx, c)
+	}
 	c.Close()
 	if err != nil {
 		return err

@@ -216,7 +216,7 @@ status:
   differs: Behaviour that would change if the primary role moved to or from this instance.
   earlier: The last few values of `before`, newest first. Set by the agent.
   diskFailed: The disk hangs or rejects writes, so a failover does not wait for a restart.
-  damaged: Why a part of the data is missing, with the remedy. The service is not restarted, backed up or cloned. A replica also sets `incompatible`.
+  damaged: Why a part of the data is missing, with the remedy. No restart, backup or clone of the service is planned. A replica also sets `incompatible`.
   hostChanged: The cause of `incompatible` is a change to this host since the replica last reached the primary.
   incompatible: Why this replica would misread the primary's data. It gets no reads, and is promoted only by name.
   diverged: The instance has changes that are not in the primary's history.
