@@ -117,14 +117,19 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	return nil
 }
 
-// mountProblem returns why the agent or the guard sees other files than the database does, or "".
-func (h *host) mountProblem(i config.Instance) string {
-	err := mounts.CheckCurrent(os.Getpid())
+// mountProblem returns which of the agent, the guard and the databases sees a replaced disk, or "".
+func (h *host) mountProblem(i config.Instance, databases ...model.ServiceStatus) string {
+	err := mounts.CheckCurrent("the agent", os.Getpid())
 	if bus, ok := h.units.(*systemd.Bus); ok && err == nil && h.guard != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		if guard, _ := bus.Status(ctx, i.GuardUnit()); guard.PID > 0 {
-			err = mounts.CheckCurrent(guard.PID)
+			err = mounts.CheckCurrent("the guard", guard.PID)
+		}
+	}
+	for _, svc := range databases { // a server archives its WAL from within its own unit
+		if err == nil && svc.Instance.Running {
+			err = mounts.CheckCurrent("the database", svc.Instance.PID)
 		}
 	}
 	if err != nil {

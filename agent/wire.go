@@ -131,7 +131,9 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		return launcher.PendingVersion(cfg.Instance.Qualify(launcher.RestartRequiredFile), n.deps.Version)
 	}}
 	n.configCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.configProblem}
-	n.mountCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: n.observer.MountProblem}
+	n.mountCheck = &statusboard.Probe{Every: configCheckInterval, Changed: n.statusChanged, Read: func() string {
+		return n.host.mountProblem(cfg.Instance, n.runner.Status().Services...)
+	}}
 	n.hostProbe = &hostprobe.Probe{
 		Instance: cfg.Instance, Services: n.services, Changed: n.statusChanged, Log: log,
 		Running:  func() []model.ServiceStatus { return n.runner.Status().Services },

@@ -153,7 +153,7 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	}
 	// A copy to or from a replaced disk would succeed, but lack data.
 	if s.Op == model.OpBackupCreate || s.Op == model.OpRestoreCopy {
-		if err := mounts.CheckCurrent(os.Getpid()); err != nil {
+		if err := mounts.CheckCurrent("the agent", os.Getpid()); err != nil {
 			return nil, job, err
 		}
 	}

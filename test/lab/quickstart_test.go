@@ -124,6 +124,10 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	s.awaitOutputOnAll(t, localPsql+"'table dropped'", "7")
 	s.awaitOutputOnAll(t, localPsql+`"select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver `+
 		`where status = 'streaming' and conninfo ~ 'verify-full')"`, "t")
+
+	// The server archives from its own unit, which also keeps a replaced disk.
+	s.run(t, "n3", "cp -a /shared /copy && umount /shared && mount --bind /copy /shared && systemctl restart ferryman-guard ferryman")
+	s.awaitOutput(t, "n2", "status", `the\s+database\s+still\s+uses`)
 }
 
 func TestQuickStartKeepsVolumes(t *testing.T) {
@@ -211,7 +215,7 @@ systemctl start ferryman`)
 		"mount --bind /disk2 /srv && rm -r /disk1/ts/* && systemctl start postgresql@15-main")
 	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "102")
 	s.awaitOutput(t, "n2", "status", `still\s+uses\s+the\s+old`)
-	if out, err := s.try("n2", "ferryman", "resume"); err == nil || !strings.Contains(out, "still uses the old") {
+	if out, err := s.try("n2", "ferryman", "resume"); err == nil || !strings.Contains(out, "on n1, the disk at /srv/ts") {
 		t.Fatalf("got %v: %s; want a refusal that names the disk", err, out)
 	}
 	s.run(t, "n1", "systemctl restart ferryman-guard ferryman")

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// CheckCurrent fails if the systemd unit of process pid shows another disk than the host does, at
+// CheckCurrent fails if the systemd unit of the named process shows another disk than the host, at
 // one of dirs or, without dirs, at any of its ReadWritePaths. A unit keeps a disk that the host has
 // unmounted if one of those paths lies below the mount point.
-func CheckCurrent(pid int, dirs ...string) error {
+func CheckCurrent(name string, pid int, dirs ...string) error {
 	if os.Getppid() != 1 || os.Getenv("INVOCATION_ID") == "" { // not a system service
 		return nil
 	}
@@ -21,8 +21,8 @@ func CheckCurrent(pid int, dirs ...string) error {
 		return nil
 	}
 	if dir := firstOutdated(Parse(string(own)), Parse(string(host)), dirs); dir != "" {
-		return fmt.Errorf("the disk at %s was unmounted or replaced, but Ferryman still uses the old one; "+
-			"restart the units of the agent and the guard on that host", dir)
+		return fmt.Errorf("the disk at %s was unmounted or replaced, but %s still uses the old one; restart it "+
+			"(see \"Changing a mount\" in docs/start/systemd.md)", dir, name)
 	}
 	return nil
 }

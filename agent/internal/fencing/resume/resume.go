@@ -63,7 +63,7 @@ func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe
 func resolve(s model.State, found []observe.Result, r model.Request) (model.Request, error) {
 	for _, o := range found {
 		if errors.Is(o.Err, model.ErrRefused) { // its fences would be written to a replaced disk
-			return r, fmt.Errorf("%s cannot be managed yet: %w", o.Member.Name, o.Err)
+			return r, o.Err
 		}
 	}
 	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {

@@ -39,7 +39,7 @@ type Result struct {
 func (o *Observer) Local(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
 	if req.Fresh {
 		if why := o.MountProblem(); why != "" {
-			return model.Instance{}, fmt.Errorf("%w: %s", model.ErrRefused, why)
+			return model.Instance{}, fmt.Errorf("%w: on %s, %s", model.ErrRefused, o.Group.State().NodeName(o.Group.Self), why)
 		}
 		if err := o.Runner.Refresh(ctx); err != nil {
 			return model.Instance{}, err

@@ -34,7 +34,7 @@ func (vs Volumes) checkMountsCurrent() error {
 			dirs = append(dirs, dir)
 		}
 	}
-	return mounts.CheckCurrent(os.Getpid(), dirs...)
+	return mounts.CheckCurrent("the agent", os.Getpid(), dirs...)
 }
 
 func (vs Volumes) checkMounted(fstab, mountinfoPath string) error {
