@@ -119,6 +119,9 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 
 // mountProblem returns which of the agent, the guard and the databases sees a replaced disk, or "".
 func (h *host) mountProblem(i config.Instance, databases ...model.ServiceStatus) string {
+	if h == nil { // the agent is embedded, with its own dependencies
+		return ""
+	}
 	err := mounts.CheckCurrent("the agent", os.Getpid())
 	if bus, ok := h.units.(*systemd.Bus); ok && err == nil && h.guard != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
