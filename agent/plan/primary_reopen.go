@@ -137,7 +137,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == to.ID() && st.Op == model.OpFence }):
 		p.wait("comparing", primary.ID(), "%s; waiting for the fence operation on that node to finish", behind)
 	case expected:
-		blocked("%s has even more: wait until it responds again", absent.Name())
+		blocked("%s has even more, which a promotion now would lose: wait until it responds again", absent.Name())
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
 			"positions", behind, reportAge)

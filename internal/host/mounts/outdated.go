@@ -21,8 +21,8 @@ func CheckCurrent(name string, pid int, dirs ...string) error {
 		return nil
 	}
 	if dir := firstOutdated(Parse(string(own)), Parse(string(host)), dirs); dir != "" {
-		return fmt.Errorf("the disk at %s was unmounted or replaced, but %s still uses the old one; restart it "+
-			"(see \"Changing a mount\" in docs/start/systemd.md)", dir, name)
+		return fmt.Errorf("the disk at %s was unmounted or replaced, but %s still uses the old one; make sure that "+
+			"the right disk is mounted, then restart %[2]s (see \"Changing a mount\" in docs/start/systemd.md)", dir, name)
 	}
 	return nil
 }

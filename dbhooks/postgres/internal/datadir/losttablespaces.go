@@ -117,10 +117,10 @@ func (r tablespaceRecord) loss(data string) error {
 // so overwrite their rows on the intact replicas.
 func (d *Dir) AdmitStart(st State) error {
 	data, err := d.Path()
-	cluster, unreadable := dbhooks.ReadClusterInfo(d.cfg.Dir)
-	if err != nil || unreadable != nil {
-		return cmp.Or(err, unreadable)
+	if err != nil {
+		return err
 	}
+	cluster, _ := dbhooks.ReadClusterInfo(d.cfg.Dir) // an error must not exclude a candidate
 	if withTablespaces(data).checkMountsCurrent() != nil {
 		return nil // the server's own unit repeats the check
 	}
