@@ -51,6 +51,7 @@ type database struct {
 	user        string   // runs the server
 	groups      []string // the server's groups, if backup tools need them
 	hasUser     bool     // the unit sets User=
+	sandboxed   bool     // the unit may see directories read-only
 	enabled     bool     // the unit was started at boot
 	signal      string   // overrides KillSignal= unless empty
 	stops       []string // the unit's own ExecStop commands that are kept
@@ -125,7 +126,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		add(db.layout.Volumes...)
 		add(db.layout.ConfigDirs...)
 		all = append(all, file{dropInFor(i, db.unit), header + databaseDropIn(i, configPath, db, len(dbs) > 1) +
-			writable(cfg.Backups.Directories) + roleOrder(db, dbs)})
+			db.writable(cfg.Backups.Directories...) + roleOrder(db, dbs)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", escapePerlPattern(db.unit))
 	}
@@ -156,6 +157,15 @@ func writable(paths []string) string {
 		fmt.Fprintf(&b, "ReadWritePaths=-%s\n", escapeListed(p))
 	}
 	return b.String()
+}
+
+// writable exempts paths from the unit's sandbox, if it has one. An exemption is a bind mount, with
+// which the server would keep writing to a disk that the host has unmounted.
+func (db *database) writable(paths ...string) string {
+	if !db.sandboxed {
+		return ""
+	}
+	return writable(paths)
 }
 
 // homeAccess returns the setting without which ProtectHome would hide one of the paths.
@@ -228,7 +238,7 @@ func databaseDropIn(i config.Instance, configPath string, db *database, several 
 	line("ReadWritePaths=-%s", escapeListed(db.DataDir))
 	for _, dir := range db.layout.Volumes {
 		if !within(dir, db.DataDir) {
-			line("ReadWritePaths=-%s", escapeListed(dir))
+			b.WriteString(db.writable(dir))
 		}
 	}
 	for _, variable := range db.layout.Environment {

@@ -288,6 +288,9 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	if db.user, err = setting(h.Root, unit, path, "User"); err != nil {
 		return nil, err
 	}
+	if db.sandboxed, err = isSandboxed(h.Root, unit, path); err != nil {
+		return nil, err
+	}
 	db.hasUser = db.user != ""
 	if !db.hasUser {
 		if db.user, err = h.owner(d.DataDir); err != nil && len(db.layout.Volumes) > 0 {

@@ -61,7 +61,7 @@ func (s standalone) dropIn(backupDirs []string) string {
 		line("RequiresMountsFor=%s", escapeListed(s.relocate(dir)))
 	}
 	line("[Service]")
-	b.WriteString(writable(slices.Concat(dirs, backupDirs)))
+	b.WriteString(writable(dirs[:1]) + s.writable(slices.Concat(dirs[1:], backupDirs)...))
 	for _, variable := range s.layout.Environment {
 		line("Environment=%s", escape(s.relocate(variable)))
 	}

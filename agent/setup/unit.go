@@ -64,11 +64,7 @@ func setting(root, unit, path, key string) (string, error) {
 // a list, an empty value resets it.
 func settings(root, unit, path, key string) (all []string, err error) {
 	files := []string{path}
-	names := []string{unit}
-	if at := strings.IndexByte(unit, '@'); at >= 0 {
-		names = append([]string{unit[:at+1] + ".service"}, names...)
-	}
-	for _, n := range names {
+	for _, n := range dropInNames(unit) {
 		for _, dir := range slices.Backward(unitPaths) {
 			more, err := filepath.Glob(filepath.Join(root, dir, n+".d", "*.conf"))
 			if err != nil {
@@ -93,6 +89,32 @@ func settings(root, unit, path, key string) (all []string, err error) {
 		}
 	}
 	return all, nil
+}
+
+// dropInNames returns the names whose drop-ins apply to a unit, the most general first.
+func dropInNames(unit string) []string {
+	names := []string{"service"}
+	prefix, _, isInstance := strings.Cut(unit, "@")
+	for i, c := range prefix {
+		if c == '-' {
+			names = append(names, prefix[:i+1]+".service")
+		}
+	}
+	if isInstance {
+		names = append(names, prefix+"@.service")
+	}
+	return append(names, unit)
+}
+
+// isSandboxed reports whether a unit has any setting that can make directories read-only.
+func isSandboxed(root, unit, path string) (bool, error) {
+	for _, key := range []string{"ProtectSystem", "ProtectHome", "DynamicUser", "ReadOnlyPaths", "ReadOnlyDirectories",
+		"BindReadOnlyPaths", "TemporaryFileSystem"} {
+		if values, err := settings(root, unit, path, key); err != nil || len(values) > 0 {
+			return true, err
+		}
+	}
+	return false, nil
 }
 
 // Command returns the unit's original ExecStart, or "" if the host has no such unit.

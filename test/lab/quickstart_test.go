@@ -125,9 +125,12 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	s.awaitOutputOnAll(t, localPsql+`"select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver `+
 		`where status = 'streaming' and conninfo ~ 'verify-full')"`, "t")
 
-	// The server archives from its own unit, which also keeps a replaced disk.
-	s.run(t, "n3", "cp -a /shared /copy && umount /shared && mount --bind /copy /shared && systemctl restart ferryman-guard ferryman")
-	s.awaitOutput(t, "n2", "status", `the\s+database\s+still\s+uses`)
+	// The primary archives to a new backup disk at once. Only the agent's sandbox keeps the old one.
+	s.run(t, "n1", "cp -a /shared /copy && umount --lazy /shared && mount --bind /copy /shared")
+	s.mustSQL(t, "n1", "insert into kept values (2)")
+	segment := s.mustSQL(t, "n1", "select pg_walfile_name(pg_switch_wal())")
+	s.awaitOutput(t, "n2", "status", `the\s+agent\s+still\s+uses`)
+	s.run(t, "n1", `timeout 60 sh -c 'until find /copy -name "`+segment+`-*" | grep -q .; do sleep 0.2; done'`)
 }
 
 func TestQuickStartKeepsVolumes(t *testing.T) {
