@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/mounts"
 	"ferryman/model"
 )
 
@@ -37,10 +38,10 @@ func TestDirectoriesAreJudgedByTheUnitsSandbox(t *testing.T) {
 			t.Errorf("%+v: got %q", tc, got)
 		}
 	}
-	const mounts = "1 0 8:1 / / ro,relatime - ext4 /dev/a rw\n2 1 8:2 / /mnt/a rw - ext4 /dev/b rw\n" +
+	const mountinfo = "1 0 8:1 / / ro,relatime - ext4 /dev/a rw\n2 1 8:2 / /mnt/a rw - ext4 /dev/b rw\n" +
 		"3 1 8:3 / /mnt/b rw - ext4 /dev/c ro,errors=remount-ro\n"
 	for dir, want := range map[string]bool{"/mnt": true, "/mnt/a/dd": false, "/mnt/b": true} {
-		if isReadOnlyMount(mounts, dir) != want {
+		if mounts.Covering(mounts.Parse(mountinfo), dir).ReadOnly != want {
 			t.Errorf("%s: want read-only to be %t", dir, want)
 		}
 	}

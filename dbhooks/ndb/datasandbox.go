@@ -38,7 +38,7 @@ var (
 type sandbox struct {
 	unit     string
 	settings map[string]string
-	mounts   string // the host's mountinfo
+	mounts   []mounts.Mount // of the host
 }
 
 func readSandbox(ctx context.Context, unit string) (sandbox, error) {
@@ -46,12 +46,12 @@ func readSandbox(ctx context.Context, unit string) (sandbox, error) {
 		return sandbox{}, nil
 	}
 	out, err := run(ctx, "systemctl", "show", "--", unit)
-	mounts, _ := os.ReadFile("/proc/1/mountinfo") // without it, no mount counts as read-only
-	return parseSandbox(unit, out, string(mounts)), err
+	mountinfo, _ := os.ReadFile("/proc/1/mountinfo") // without it, no mount counts as read-only
+	return parseSandbox(unit, out, string(mountinfo)), err
 }
 
-func parseSandbox(unit, settings, mounts string) sandbox {
-	b := sandbox{unit: unit, settings: map[string]string{}, mounts: mounts}
+func parseSandbox(unit, settings, mountinfo string) sandbox {
+	b := sandbox{unit: unit, settings: map[string]string{}, mounts: mounts.Parse(mountinfo)}
 	for line := range strings.Lines(settings) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		b.settings[name] = value
@@ -130,7 +130,7 @@ func (b sandbox) checkAccess(existing string, missing, creates int) error {
 		return errors.New("is not writable for the database's user; change its owner")
 	case missing > creates, denied != nil && !errors.Is(denied, syscall.EROFS):
 		return errors.New("does not exist on this host, or the database's user cannot reach it; create it for that user")
-	case denied != nil && (b.unit == "" || isReadOnlyMount(b.mounts, existing)):
+	case denied != nil && (b.unit == "" || mounts.Covering(b.mounts, existing).ReadOnly):
 		return fmt.Errorf("%s on a read-only mount; make it writable", subject)
 	}
 	if setting := b.readOnlyBy(existing); setting != "" {
@@ -189,15 +189,4 @@ func depthIn(dirs []string, paths ...string) (depth int) {
 		}
 	}
 	return depth
-}
-
-// isReadOnlyMount reports whether dir is on a read-only mount, according to a mountinfo file.
-func isReadOnlyMount(mountinfo, dir string) (readOnly bool) {
-	deepest := 1
-	for _, m := range mounts.Parse(mountinfo) {
-		if depth := depthIn([]string{m.Point}, dir); depth >= deepest {
-			deepest, readOnly = depth, m.ReadOnly
-		}
-	}
-	return readOnly
 }

@@ -31,13 +31,13 @@ func firstOutdated(own, host []Mount, dirs []string) string {
 	if len(dirs) == 0 {
 		for _, m := range own {
 			inNFS := m.isNFS() && slices.ContainsFunc(own, func(p Mount) bool { return p.id == m.parent && p.device == m.device })
-			if (m.OntoItself || inNFS) && !m.ReadOnly && covering(own, m.Point) == m {
+			if (m.OntoItself || inNFS) && !m.ReadOnly && Covering(own, m.Point) == m {
 				dirs = append(dirs, m.Point)
 			}
 		}
 	}
 	for _, dir := range dirs {
-		a, b := covering(own, dir), covering(host, dir)
+		a, b := Covering(own, dir), Covering(host, dir)
 		// An automounter unmounts an idle disk, and mounts the same one again.
 		if a.id != "" && b.id != "" && b.kind != "autofs" && a.origin(dir) != b.origin(dir) {
 			return dir
@@ -46,8 +46,8 @@ func firstOutdated(own, host []Mount, dirs []string) string {
 	return ""
 }
 
-// covering returns the mount that holds a path without links, or the zero value without a root.
-func covering(all []Mount, path string) (at Mount) {
+// Covering returns the mount that holds a path without links, or the zero value without a root.
+func Covering(all []Mount, path string) (at Mount) {
 	if root := slices.IndexFunc(all, func(m Mount) bool { return m.Point == "/" }); root >= 0 {
 		at = all[root]
 	}

@@ -110,7 +110,7 @@ func (s *scratchServer) connect(ctx context.Context, database string) (c *sessio
 			}
 			c.Close()
 		}
-		if !session.HasCode(err, session.NotAuthorized, "42501") {
+		if !session.HasCode(err, session.NotAuthorized, session.NoPrivilege) {
 			break
 		}
 	}

@@ -46,15 +46,14 @@ const builtinTablespaces = 2
 // checkSourceTablespaces fails if the agent of a source has recorded a recreated tablespace, whose
 // copy would look intact. The record lies beside the configuration that the agent generates.
 func checkSourceTablespaces(ctx context.Context, c *session.Client) error {
-	const insufficientPrivilege = "42501"
 	var record string
 	err := c.Query(ctx, `select to_json(coalesce(pg_read_file(regexp_replace(current_setting('config_file'),
 		'[^/]*$', '`+datadir.TablespaceRecordName+`'), 0, 1000000, true), ''))`, &record)
 	switch {
-	case session.HasCode(err, insufficientPrivilege): // a standby cluster's source may only allow replication
+	case session.HasCode(err, session.NoPrivilege): // a standby cluster's source may only allow replication
 		return nil
 	case datadir.ListsRecreatedTablespace(record):
-		return fmt.Errorf("a tablespace on %s has lost its files; repair that node first", c.Addr)
+		return fmt.Errorf("a tablespace on %s has lost its files; first repair that node, as `ferryman status` there advises", c.Addr)
 	}
 	return err
 }

@@ -33,6 +33,7 @@ const (
 	objectInUse     = "55006"
 	undefinedObject = "42704"
 	NotAuthorized   = "28000"
+	NoPrivilege     = "42501"
 	InvalidPassword = "28P01"
 	NoSuchDatabase  = "3D000"
 	DatabaseClosed  = "55000"
@@ -162,7 +163,7 @@ func (d *Dialer) explain(err error, addr string) error {
 		}
 		return fmt.Errorf("%w; on every node, add pg_hba.conf lines that admit the "+
 			"agent's role %s to all databases and to replication", pgErr, d.User())
-	case "42501":
+	case NoPrivilege:
 		return fmt.Errorf("%w: the agent's role %s must be a superuser", pgErr, d.User())
 	case "53300":
 		if pgErr.Routine != "InitProcess" { // a limit of the role or the database
