@@ -25,8 +25,8 @@ func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	if v.self.ID == 0 || !v.self.Runs() {
 		return nil
 	}
-	if full := s.diskBlockers(); full != nil {
-		return full
+	if reasons := s.startBlockers(v); reasons != nil {
+		return reasons
 	}
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {

@@ -84,7 +84,7 @@ func (d *dataNode) Status(ctx context.Context) (model.Instance, error) {
 	}
 	in := model.Instance{
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
-		Detail: &model.Detail{Node: &model.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
+		Detail: &model.Detail{Node: &model.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))}, TLS: d.tlsStatus(v),
 	}
 	in.Warnings = slices.Concat(d.failures(v, id).warnings(v, exists(d.path(copyingFile))), d.memoryWarnings(v), d.diskWarnings(in.Detail.Disk))
 	if !v.running() {

@@ -133,7 +133,7 @@ func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client
 // checkCluster runs the checks that are too costly for Status.
 func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
-	err := cmp.Or(d.checkStart(v, own), d.checkOwnDirs(ctx, v, own))
+	err := cmp.Or(d.checkStart(v, own), d.checkOwnDirs(ctx, v, own), d.checkCertificate(v.stored.Parameters))
 	if err == nil && d.initialChanged(v) {
 		err = d.checkRoomForInitialRestart(v, own)
 	}

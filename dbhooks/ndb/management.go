@@ -75,7 +75,7 @@ func (m *managementNode) Status(ctx context.Context) (model.Instance, error) {
 	if err != nil {
 		return model.Instance{}, err
 	}
-	in := model.Instance{PID: v.process.PID, Initialised: exists(m.path(configFile))}
+	in := model.Instance{PID: v.process.PID, Initialised: exists(m.path(configFile)), TLS: m.tlsStatus(v)}
 	status, err := client.Status(ctx)
 	var served servedConfig
 	if err == nil {
@@ -116,7 +116,7 @@ func (m *managementNode) Status(ctx context.Context) (model.Instance, error) {
 		m.compare(&in, v, served.Config, status)
 	}
 	if in.Membership.Needs != model.NeedsRestart && served.confirmed && !m.isReplaced(v) {
-		in.Blockers = append(managementBlockers(status.WithoutInactive(served.Config), id), m.diskBlockers()...)
+		in.Blockers = append(managementBlockers(status.WithoutInactive(served.Config), id), m.startBlockers(v)...)
 	}
 	m.describeLinks(&in, v, status)
 	return in, nil

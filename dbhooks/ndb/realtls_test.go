@@ -18,7 +18,7 @@ import (
 
 // writeCertificates fills dir as ndb_sign_keys would, which the test's releases lack. NDB derives a
 // node's type from the common name.
-func writeCertificates(t *testing.T, dir string) {
+func writeCertificates(t *testing.T, dir string, end time.Time) {
 	must(t, os.MkdirAll(dir, 0o700))
 	var (
 		ca    *x509.Certificate
@@ -35,7 +35,7 @@ func writeCertificates(t *testing.T, dir string) {
 		must(t, err)
 		template := &x509.Certificate{
 			Subject:   pkix.Name{CommonName: c.name},
-			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: end,
 		}
 		if ca == nil {
 			template.IsCA, template.BasicConstraintsValid = true, true
@@ -59,7 +59,8 @@ func TestRealTLS(t *testing.T) {
 	c := newEmptyCluster(t)
 	t.Setenv("HOME", c.dir)
 	dir := filepath.Join(c.dir, "ndb-tls")
-	writeCertificates(t, dir)
+	end := time.Now().AddDate(1, 0, 0).Truncate(time.Second)
+	writeCertificates(t, dir, end)
 	c.parameters["management/RequireTls"], c.parameters["data/RequireTls"] = "true", "true"
 	c.place(model.StageActive, 49, 1, 2, sqlID)
 	for _, n := range c.nodes {
@@ -86,6 +87,22 @@ func TestRealTLS(t *testing.T) {
 	c.restart(1)
 	c.succeed(1, model.OpVerify, model.Args{})
 	c.write(10)
+
+	c.step("each node reports its expiry, and is not stopped if its file has expired")
+	expired := t.TempDir()
+	writeCertificates(t, filepath.Join(expired, "ndb-tls"), time.Now().Add(-time.Minute))
+	for _, id := range []int{49, 1, sqlID} {
+		if got := c.status(id).TLS; got == nil || !got.Ends.Equal(end) {
+			t.Errorf("node %d: got %+v, want %v", id, got, end)
+		}
+		t.Setenv("HOME", expired)
+		if id == 1 {
+			c.expectStopBlocked(id, "expired on")
+		} else if got := c.status(id).Blockers; !strings.Contains(strings.Join(got, " "), "expired on") {
+			t.Errorf("node %d: got the blockers %q", id, got)
+		}
+		t.Setenv("HOME", c.dir)
+	}
 
 	c.step("an agent without a certificate finds its nodes running but unobservable")
 	for _, id := range []int{49, 2} {

@@ -47,6 +47,8 @@ type launch struct {
 	Without []int `json:"without,omitempty"`
 	// OOMKills is the kernel's count of out-of-memory kills when the process was started.
 	OOMKills *int `json:"oomKills,omitempty"`
+	// CertificateExpiry belongs to the certificate that the process loaded. It never reloads it.
+	CertificateExpiry time.Time `json:"certificateExpiry,omitzero"`
 }
 
 // readRecord leaves v unchanged if the file does not exist.
@@ -72,7 +74,7 @@ func exists(path string) bool {
 
 // newLaunch describes a process that is about to fetch its configuration from a management node.
 func (s *service) newLaunch(ctx context.Context, v snapshot) launch {
-	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID, OOMKills: oomKills()}
+	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID, OOMKills: oomKills(), CertificateExpiry: s.certificateExpiry()}
 	config, err := s.configAt(ctx, v.managementAddrs()...)
 	if err != nil { // assume the least, which at worst causes another restart
 		l.Peers, l.Nodes, l.FileSystem = v.launch.Peers, v.launch.Nodes, v.launch.FileSystem

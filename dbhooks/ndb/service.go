@@ -176,9 +176,13 @@ func portOf(address string) int {
 	return port
 }
 
-// diskBlockers returns a reason not to stop the node if its disk is full: a start writes files.
-func (s *service) diskBlockers() []string {
-	if why := whyFull(s.disk(s.cfg.Dir)); why != "" {
+// startBlockers returns a reason not to stop the node if it could not start again.
+func (s *service) startBlockers(v snapshot) []string {
+	why := whyFull(s.disk(s.cfg.Dir)) // a start writes files
+	if err := s.checkCertificate(v.stored.Parameters); err != nil && !v.leaving {
+		why = err.Error()
+	}
+	if why != "" {
 		return []string{"the " + s.role + " node could not start again: " + why}
 	}
 	return nil

@@ -126,7 +126,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 		return model.Instance{}, err
 	}
 	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
-	in := model.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
+	in := model.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir()), TLS: s.tlsStatus(v)}
 	in.SetAside = s.preservedDirs.list(s.dataDir())
 	if v.running() {
 		in.CannotClone = s.whyCannotClone(v)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/certchain"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/dbca"
@@ -26,18 +27,16 @@ func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info
 		return err
 	}
 	var status model.TLSStatus
-	certificate, err := e.dialer.ServerCertificate(ctx)
+	chain, err := e.dialer.ServerChain(ctx)
 	// After a timeline switch, conninfo has the quotes of primary_conninfo.
 	err = errors.Join(err, c.Query(ctx, "select to_json(exists (select from pg_stat_wal_receiver "+
 		"where conninfo <> '' and conninfo !~ 'sslmode=''?verify-'))", &status.Unverified))
 	if err != nil {
 		return err
 	}
-	if certificate != nil {
-		status.Ends = certificate.NotAfter
-	}
-	if host, _, _ := net.SplitHostPort(e.cfg.Address); certificate != nil && cluster.TLS != nil {
-		status.Issuer = dbca.Issuer(certificate, host, cluster.TLS.Trusted, time.Now())
+	status.Ends = certchain.Expiry(chain, certchain.Read(e.cfg.Extra[option.TLSCA])...)
+	if host, _, _ := net.SplitHostPort(e.cfg.Address); chain != nil && cluster.TLS != nil {
+		status.Issuer = dbca.Issuer(chain[0], host, cluster.TLS.Trusted, time.Now())
 	}
 	e.upkeep.tlsInputs, e.upkeep.tlsWarnings = inputs, e.tlsWarnings(cluster, status)
 	e.tls.Store(&status)

@@ -64,6 +64,7 @@ var folders = []struct {
 	{"internal/backupstore", []string{"model"}},
 
 	{"dbhooks", []string{"model"}},
+	{"dbhooks/internal/certchain", nil},
 	{"dbhooks/internal/files", nil},
 	{"dbhooks/internal/locked", nil},
 	{"dbhooks/internal/keywriter", []string{"internal/wait"}},
@@ -80,7 +81,7 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/text/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
 	{"dbhooks/ndb", []string{
-		"model", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
+		"model", "dbhooks", "dbhooks/internal/certchain", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
 		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "dbhooks/ndb/internal/sqlrow", "internal/engines/engine", "internal/engines/handback", "internal/wait",
 	}},
 	{pg + "testfiles", nil},
@@ -170,7 +171,7 @@ var folders = []struct {
 		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
-		"internal/dbca", "dbhooks/internal/keywriter",
+		"internal/dbca", "dbhooks/internal/certchain", "dbhooks/internal/keywriter",
 		"model", "dbhooks", "internal/backupstore", "internal/engines/engine", "internal/engines/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "collation", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
@@ -201,7 +202,7 @@ var folders = []struct {
 		"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "serverconf",
 	}},
 	{rd + "drift", []string{
-		"internal/dbca", rd + "certs", rd + "option",
+		"internal/dbca", "dbhooks/internal/certchain", rd + "certs", rd + "option",
 		"model", "dbhooks", rd + "acl", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "scratch",
 		rd + "serverconf", rd + "session",
 	}},

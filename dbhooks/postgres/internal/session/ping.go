@@ -65,12 +65,12 @@ func awaitClose(conn net.Conn) error {
 // OffersTLS reports whether the server completes a TLS handshake. The ssl setting is unreliable: it
 // is also on after a reload that could not load the certificate.
 func (d *Dialer) OffersTLS(ctx context.Context) (bool, error) {
-	certificate, err := d.ServerCertificate(ctx)
-	return certificate != nil, err
+	chain, err := d.ServerChain(ctx)
+	return chain != nil, err
 }
 
-// ServerCertificate returns the certificate that the server presents, or nil if it offers no TLS.
-func (d *Dialer) ServerCertificate(ctx context.Context) (certificate *x509.Certificate, err error) {
+// ServerChain returns the certificates that the server presents, or nil if it offers no TLS.
+func (d *Dialer) ServerChain(ctx context.Context) (chain []*x509.Certificate, err error) {
 	err = d.withSocket(ctx, d.cfg.Address, func(conn net.Conn) error {
 		request, _ := new(pgproto3.SSLRequest).Encode(nil)
 		if _, err := conn.Write(request); err != nil {
@@ -83,9 +83,9 @@ func (d *Dialer) ServerCertificate(ctx context.Context) (certificate *x509.Certi
 		secured := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // carries no data
 		defer secured.Close()
 		if secured.Handshake() == nil {
-			certificate = secured.ConnectionState().PeerCertificates[0]
+			chain = secured.ConnectionState().PeerCertificates
 		}
 		return ctx.Err()
 	})
-	return certificate, err
+	return chain, err
 }

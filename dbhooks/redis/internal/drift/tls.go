@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/certchain"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
@@ -148,13 +149,13 @@ func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (
 	}
 	bounded, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	certificate, err := w.dialer.ServerCertificate(bounded)
+	chain, err := w.dialer.ServerChain(bounded)
 	if err != nil {
 		return status, err
 	}
-	status.Ends = certificate.NotAfter
+	status.Ends = certchain.Expiry(chain, certchain.Read(w.cfg.Extra[option.TLSCA])...)
 	if host, _, _ := net.SplitHostPort(w.cfg.Address); managed != nil {
-		status.Issuer = dbca.Issuer(certificate, host, managed.Trusted, time.Now())
+		status.Issuer = dbca.Issuer(chain[0], host, managed.Trusted, time.Now())
 	}
 	if status.Issuer != "" && !w.dialer.UsesTLS() && !second { // the marker was deleted under the server
 		return status, certs.SetMarker(w.cfg.Dir, true)

@@ -86,8 +86,8 @@ func (d *Dialer) verifyMember(state tls.ConnectionState) error {
 	return err
 }
 
-// ServerCertificate returns the certificate that the local server presents, valid or not.
-func (d *Dialer) ServerCertificate(ctx context.Context) (*x509.Certificate, error) {
+// ServerChain returns the certificates that the local server presents, valid or not.
+func (d *Dialer) ServerChain(ctx context.Context) ([]*x509.Certificate, error) {
 	addr := d.LocalAddress()
 	if filepath.IsAbs(addr) {
 		addr = d.cfg.Address
@@ -109,7 +109,7 @@ func (d *Dialer) ServerCertificate(ctx context.Context) (*x509.Certificate, erro
 	if err := secured.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
-	return secured.ConnectionState().PeerCertificates[0], nil
+	return secured.ConnectionState().PeerCertificates, nil
 }
 
 // ReloadCertificates makes the server read the files of database.tls.managed in dir again. Its

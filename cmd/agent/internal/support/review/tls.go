@@ -23,6 +23,8 @@ func (r *reviewer) reviewTLS() {
 	}
 	remedy, renew := "turn on database.tls.managed, as docs/"+engine+"/tls.md describes", "replace it, and reload the database"
 	switch {
+	case r.State.Topology != nil:
+		renew = "renew it, then raise database.restartGeneration before that day"
 	case r.State.Standby != nil:
 		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"
 	case r.doc.Database.TLS.Managed:
@@ -38,7 +40,8 @@ func (r *reviewer) reviewTLS() {
 			case tls.Ends.IsZero():
 				plaintext = append(plaintext, m.Name)
 			case tls.Ends.Sub(r.Time) < certificateWarning:
-				r.add("tls", renew, "the certificate of the database on %s is valid only until %s", m.Name, tls.Ends.Format(time.DateOnly))
+				r.add("tls", renew, "the certificate of %s on %s, or its CA, is valid only until %s",
+					serviceName(m, svc), m.Name, tls.Ends.Format(time.DateOnly))
 			}
 			if tls.Unverified {
 				unverified = append(unverified, m.Name)
@@ -62,6 +65,13 @@ func (r *reviewer) reviewTLS() {
 	if ca := r.State.DatabaseCA; ca != nil && r.doc.Database.TLS.Managed {
 		r.reviewCA(ca)
 	}
+}
+
+func serviceName(m model.Member, svc model.ServiceStatus) string {
+	if len(m.Services) > 1 {
+		return "service " + svc.Slot
+	}
+	return "the database"
 }
 
 func (r *reviewer) reviewCA(ca *model.DatabaseCA) {

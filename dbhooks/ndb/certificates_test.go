@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"os"
 	"testing"
 	"time"
 )
@@ -38,4 +39,36 @@ func TestCheckTLS(t *testing.T) {
 			expectError(t, c.checkTLS(v, tt.next), tt.want)
 		})
 	}
+}
+
+func TestRenewedCertificateCountsOnlyAfterARestart(t *testing.T) {
+	c := newFakeCluster(t, productNDB, 1)
+	t.Setenv("HOME", c.cfg.Dir)
+	v, err := c.snapshot()
+	must(t, err)
+	if got := c.tlsStatus(v); got != nil {
+		t.Errorf("without certificates: got %+v", got)
+	}
+	old := time.Now().Add(-time.Minute).Truncate(time.Second)
+	renewed, required := old.AddDate(1, 0, 0), params{"data/RequireTls": "true"}
+	expect := func(want time.Time, blocker string) {
+		t.Helper()
+		if got := c.tlsStatus(v); got == nil || !got.Ends.Equal(want) {
+			t.Errorf("got %+v, want %v", got, want)
+		}
+		expectError(t, c.checkCertificate(required), blocker)
+		must(t, c.checkCertificate(nil))
+	}
+	writeCertificates(t, c.path("ndb-tls"), old)
+	v.launch = c.newLaunch(t.Context(), v)
+	expect(old, "expired on")
+
+	must(t, os.Rename(c.path("ndb-tls"), c.path("retired")))
+	writeCertificates(t, c.path("ndb-tls"), renewed)
+	expect(old, "")
+	v.launch = c.newLaunch(t.Context(), v)
+	expect(renewed, "")
+
+	c.cfg.Extra[keyTLSCert] = c.path("retired/ndb-api-cert")
+	expect(old, "")
 }

@@ -1,0 +1,106 @@
+package ndb
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"ferryman/dbhooks/internal/certchain"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
+)
+
+// certificateNames are the files in which NDB's nodes look for their certificates, by role. Each
+// falls back to ndb-node-cert.
+var certificateNames = map[string]string{
+	RoleManagement: "ndb-mgm-server-cert", RoleData: "ndb-data-node-cert", RoleSQL: "ndb-api-cert",
+}
+
+// checkTLS fails if the parameters begin to require TLS, and this service or its agent could not
+// comply. NDB distributes the requirement before any node has tried it.
+func (s *service) checkTLS(v snapshot, parameters map[string]string) error {
+	begins := func(role, name string) bool {
+		return isOn(parameters, role, name) && !isOn(v.stored.Parameters, role, name)
+	}
+	if begins(RoleManagement, "RequireTls") && s.cfg.Extra[keyTLSCA] == "" {
+		return fmt.Errorf("RequireTls would lock this agent out of the management nodes; set %s, %s and %s "+
+			"for its services, and restart it", keyTLSCA, keyTLSCert, keyTLSKey)
+	}
+	if !s.needsCertificateFile(parameters, begins) {
+		return nil
+	}
+	switch file, err := os.Stat(s.certificateFile()); {
+	case err != nil:
+		return fmt.Errorf("the parameters require TLS, but the %s node has no certificate (%w); create it "+
+			"with ndb_sign_keys", s.role, err)
+	case v.running() && !v.launch.At.IsZero() && file.ModTime().After(v.launch.At):
+		return fmt.Errorf("the parameters require TLS, but the %s node was started before it had its "+
+			"certificate, and would be locked out; first raise database.restartGeneration alone", s.role)
+	}
+	return s.checkCertificate(parameters)
+}
+
+// needsCertificateFile reports whether a parameter that is on makes certificateFile essential.
+func (s *service) needsCertificateFile(parameters map[string]string, on func(role, name string) bool) bool {
+	needed := on(RoleManagement, "RequireTls") || on(RoleData, "RequireTls") || on(s.role, "RequireCertificate")
+	return needed && certificateNames[s.role] != "" && !s.mayHaveOwnSearchPath(parameters)
+}
+
+// certificateFile returns the node's certificate in the default search path. It may not exist.
+func (s *service) certificateFile() string {
+	dir := filepath.Join(os.Getenv("HOME"), "ndb-tls")
+	own, common := filepath.Join(dir, certificateNames[s.role]), filepath.Join(dir, "ndb-node-cert")
+	if !exists(own) && exists(common) {
+		return common
+	}
+	return own
+}
+
+// certificateExpiry returns when the certificate that the next start would load expires, or zero.
+func (s *service) certificateExpiry() time.Time {
+	return certchain.Expiry(certchain.Read(s.certificateFile()))
+}
+
+// checkCertificate fails if the node needs a certificate, and its file has expired. A running node
+// keeps its connections, but could not make new ones after a restart.
+func (s *service) checkCertificate(parameters map[string]string) error {
+	if !s.needsCertificateFile(parameters, func(role, name string) bool { return isOn(parameters, role, name) }) {
+		return nil
+	}
+	if end := s.certificateExpiry(); !end.IsZero() && time.Now().After(end) {
+		return fmt.Errorf("the certificate %s, or its CA, expired on %s; renew it with ndb_sign_keys",
+			s.certificateFile(), end.Format(time.DateOnly))
+	}
+	return nil
+}
+
+// tlsStatus returns the first expiry among the certificates that the node has loaded and would
+// load, and the agent's client certificate. It returns nil if there are none.
+func (s *service) tlsStatus(v snapshot) *model.TLSStatus {
+	end := certchain.Earlier(s.certificateExpiry(), certchain.Expiry(certchain.Read(s.cfg.Extra[keyTLSCert])))
+	if v.running() {
+		end = certchain.Earlier(end, v.launch.CertificateExpiry)
+	}
+	if end.IsZero() {
+		return nil
+	}
+	return &model.TLSStatus{Ends: end}
+}
+
+func isOn(parameters map[string]string, role, name string) bool {
+	text, _ := configini.Params(model.ParametersOf(parameters, role)).Get(name)
+	on, _ := configini.ParseBool(text) // checkConfig reports invalid values
+	return on
+}
+
+// mayHaveOwnSearchPath reports whether the node's options could name another directory.
+func (s *service) mayHaveOwnSearchPath(parameters map[string]string) bool {
+	for name := range model.ParametersOf(parameters, s.role) {
+		if strings.HasSuffix(strings.ReplaceAll(name, "_", "-"), "ndb-tls-search-path") {
+			return true
+		}
+	}
+	return s.role != RoleManagement && s.cfg.Extra[keyConfigFile] != ""
+}
