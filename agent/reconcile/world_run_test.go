@@ -19,7 +19,7 @@ import (
 
 var (
 	worldSeed  = flag.Uint64("world.seed", 0, "replay this seed of the simulation, with its full log")
-	worldSeeds = flag.Int("world.seeds", 100, "how many seeds of the world are tried")
+	worldSeeds = flag.Int("world.seeds", 20, "how many seeds of the world are tried")
 	worldFrom  = flag.Int("world.from", 0, "how many seeds to skip first")
 	worldDump  = flag.String("world.dump", "", "write the replayed seed's final state and view to this file")
 

@@ -113,7 +113,7 @@ var table = []stage{
 	{name: "lint", tier: core, background: true, script: "scripts/lint"},
 	{name: "apidiff", tier: core, background: true, script: "scripts/apidiff"},
 	{name: "dashboard types", tier: core, background: true, script: "scripts/dashboard check", needs: "npm"},
-	{name: "simulation cases", tier: core, background: true, suite: simulation, tests: "World.+"},
+	{name: "simulation cases", tier: core, background: true, suite: simulation, tests: "World.+", flags: "-world.seeds=100"},
 	{name: "search", tier: core, background: true, suite: search, flags: "-search.bound=2"},
 	{name: "simulation", tier: core, background: true, suite: simulation, tests: "World", flags: "-world.seeds=3000"},
 	{name: "unit", tier: core, suite: everything, maySkip: true}, // the README's go test ./...
