@@ -162,10 +162,9 @@ func writable(paths []string) string {
 // writable exempts paths from the unit's sandbox, if it has one. An exemption is a bind mount, with
 // which the server would keep writing to a disk that the host has unmounted.
 func (db *database) writable(paths ...string) string {
-	if !db.sandboxed {
-		return ""
-	}
-	return writable(paths)
+	return writable(slices.DeleteFunc(slices.Clone(paths), func(p string) bool {
+		return !db.sandboxed && (db.Home == "" || !within(p, db.Home)) // the drop-in protects Home
+	}))
 }
 
 // homeAccess returns the setting without which ProtectHome would hide one of the paths.

@@ -14,7 +14,7 @@ func TestOnlySandboxedDatabaseGetsMountsOfItsOwn(t *testing.T) {
 		dir, setting string
 		want         bool
 	}{
-		{"pg-db@main.service.d", "PrivateTmp=yes", false},
+		{"pg-db@main.service.d", "PrivateTmp=yes\nProtectHome=no", false},
 		{"pg-db@main.service.d", "ProtectSystem=strict", true},
 		{"pg-db@.service.d", "ReadOnlyDirectories=/", true},
 		{"pg-.service.d", "ReadOnlyPaths=/mnt", true},
@@ -27,14 +27,14 @@ func TestOnlySandboxedDatabaseGetsMountsOfItsOwn(t *testing.T) {
 			unitsDir + "/" + tt.dir + "/10.conf": "[Service]\n" + tt.setting,
 		})}
 		cfg := config.Default()
-		cfg.Backups.Directories = []string{"/mnt/backups"}
-		cfg.Database = config.Database{Engine: config.EnginePostgreSQL, Unit: "pg-db@main",
+		cfg.Backups.Directories = []string{"/mnt/backups", "/opt/pg/backups"}
+		cfg.Database = config.Database{Engine: config.EnginePostgreSQL, Unit: "pg-db@main", Home: "/opt/pg",
 			Supervisor: config.SupervisorSystemd, DataDir: "/var/lib/ferryman/db", TablespaceDirs: "/mnt/ts"}
 		if err := h.Apply(cfg, DefaultConfig); err != nil {
 			t.Fatal(err)
 		}
-		for _, dir := range []string{"/mnt/backups", "/mnt/ts"} {
-			if got := h.read(dropInOf("pg-db@main.service")); strings.Contains(got, "ReadWritePaths=-"+dir) != tt.want {
+		for dir, want := range map[string]bool{"/mnt/backups": tt.want, "/mnt/ts": tt.want, "/opt/pg/backups": true} {
+			if got := h.read(dropInOf("pg-db@main.service")); strings.Contains(got, "ReadWritePaths=-"+dir) != want {
 				t.Errorf("%+v, %s: got\n%s", tt, dir, got)
 			}
 		}

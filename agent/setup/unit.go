@@ -108,9 +108,10 @@ func dropInNames(unit string) []string {
 
 // isSandboxed reports whether a unit has any setting that can make directories read-only.
 func isSandboxed(root, unit, path string) (bool, error) {
+	isOn := func(value string) bool { return !slices.Contains([]string{"", "no", "false", "off", "0"}, value) }
 	for _, key := range []string{"ProtectSystem", "ProtectHome", "DynamicUser", "ReadOnlyPaths", "ReadOnlyDirectories",
 		"BindReadOnlyPaths", "TemporaryFileSystem"} {
-		if values, err := settings(root, unit, path, key); err != nil || len(values) > 0 {
+		if values, err := settings(root, unit, path, key); err != nil || slices.ContainsFunc(values, isOn) {
 			return true, err
 		}
 	}
