@@ -206,6 +206,9 @@ func (s redisCluster) enableMonitoring(t *testing.T) {
 		m.want(t, 1, "ferryman_database_healthy")
 		m.want(t, float64(len(labHosts)), "ferryman_raft_voters")
 		m.want(t, float64(s.certificateNotAfter(t, h).Unix()), "ferryman_certificate_expiry_timestamp_seconds")
+		if free, _ := m.value("ferryman_database_disk_free_bytes"); free == 0 {
+			t.Errorf("%s reports no free disk space", h)
+		}
 		if lag, ok := m.value("ferryman_database_lag_bytes"); !ok || lag > 1<<20 {
 			t.Errorf("%s lags by %v bytes (metric present: %v)", h, lag, ok)
 		}
