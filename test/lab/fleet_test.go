@@ -140,7 +140,7 @@ func TestPostgreSQLWithAnsible(t *testing.T) {
 	s.run(t, "n4", `test -s /etc/ferryman/backup/encryption-key
 		python3 -c 'import urllib.request as u; u.urlopen("http://localhost:7442/metrics")'
 		python3 -c 'import socket; socket.create_connection(("localhost", 8008))'`)
-	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+	s.awaitVerifiedReplication(t)
 }
 
 // TestFleetWithAnsible installs one cluster with the Ansible role and another from the released

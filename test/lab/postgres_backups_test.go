@@ -268,10 +268,15 @@ func (s postgresCluster) awaitRestore(t *testing.T) {
 // TestPostgreSQLDisasterRecoveryOnHosts destroys a cluster right after a backup, and bootstraps a
 // new one from the repository and its secrets.
 func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
-	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })
+	s := newBackupTest(t, func(backupTest) string {
+		return "mv /etc/ferryman/backup/* /root; sed -i 's/{engine: postgresql,/& tls: {managed: true},/' /etc/ferryman/desired.yaml\n" +
+			"cp /etc/ferryman/desired.yaml /root\n"
+	})
+	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n")
+	s.runBlock(t, labHosts[0], quickRollouts+fmt.Sprintf("\nAWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s ferryman backups enable "+
+		"s3://%s/pg --endpoint %s --region %s --path-style --ca-file /root/s3-ca.pem --yes",
+		s3test.AccessKeyID, s3test.SecretAccessKey, s3test.Bucket, s.s3.Endpoint, s3test.Region))
 	lost := s.awaitHealthy(t)
-	s.mustSQL(t, harness.PrimaryHost(lost), "create table kept as select 1 n")
-	s.awaitBackups(t, "the first backup is taken", hasBackup)
 	s.mustSQL(t, harness.PrimaryHost(lost), "insert into kept values (2)")
 	tables := s.loadSchema(t, schema.DefaultTables)
 	s.ferryman(t, labHosts[0], "backups create")
@@ -283,7 +288,7 @@ func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
 		}
 	}
 	s.runOnEach(t, "systemctl stop ferryman ferryman-guard "+instance+"; find /var/lib/ferryman "+pgHome+" -mindepth 1 -delete\n"+
-		"echo 'another password' >/etc/ferryman/database-password; sed -i /^backups/d /etc/ferryman/desired.yaml\n"+
+		"echo 'another password' >/etc/ferryman/database-password; cp /root/desired.yaml /etc/ferryman\n"+
 		s.backupsBlock(", verifyEvery: never, bootstrap: {takeOverFrom: "+lost.State.Cluster+"}"))
 
 	began, page := time.Now(), setupGuide(t, "New cluster")
@@ -299,6 +304,7 @@ func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
 	if after.State.Cluster == lost.State.Cluster {
 		t.Fatal("the old cluster has survived")
 	}
+	s.awaitVerifiedReplication(t)
 	s.awaitBackups(t, "the new cluster takes a backup", func(b *model.BackupState) bool {
 		return hasBackup(b) && len(b.Catalog.Backups) > 2
 	})

@@ -90,7 +90,7 @@ func TestMajorUpgradeGuide(t *testing.T) {
 		scenario{"reboot", g.runReboot},
 		scenario{"minor upgrade", g.runMinorUpgrade},
 	)
-	g.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+	g.awaitVerifiedReplication(t)
 }
 
 // expectNoClientError checks that pgbench is still running and has logged no error. pgbench aborts

@@ -30,6 +30,7 @@ type standbyTest struct {
 	postgresCluster
 	east, west []string
 	generation int
+	sourceCA   map[string]string // the other site's CA, by the first host of a site
 	tables     *generatedSchema
 }
 
@@ -51,6 +52,7 @@ func (s *standbyTest) yamlBlocks(t *testing.T, section string) (blocks []string)
 func (s *standbyTest) setStandby(t *testing.T, hosts []string, block string) {
 	t.Helper()
 	s.generation++
+	block += s.sourceCALine(hosts[0])
 	for _, host := range hosts {
 		path := filepath.Join(s.lab(t, "root", host), "etc", "ferryman", "desired.yaml")
 		text, _, _ := strings.Cut(harness.ReadFile(t, path), "standby:")
@@ -59,6 +61,15 @@ func (s *standbyTest) setStandby(t *testing.T, hosts []string, block string) {
 			t.Fatal(err)
 		}
 	}
+}
+
+func (s *standbyTest) sourceCALine(host string) string {
+	return fmt.Sprintf("  sourceCA: %q\n", s.sourceCA[host])
+}
+
+// withManagedTLS turns on Ferryman's certificates in a desired state from the manual.
+func withManagedTLS(text string) string {
+	return strings.Replace(text, "{engine: postgresql,", "{engine: postgresql, tls: {managed: true},", 1)
 }
 
 // awaitOn returns the first report of a host's cluster that satisfies done.
@@ -147,7 +158,7 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 
 func (s *standbyTest) create(t *testing.T) {
 	page := setupGuide(t, "New cluster")
-	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1) +
+	install := strings.Replace(withManagedTLS(page[0]), "apt-get install", "apt-get install --no-upgrade", 1) +
 		"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"
 	var installing sync.WaitGroup
 	for _, host := range labHosts {
@@ -175,13 +186,18 @@ func (s *standbyTest) create(t *testing.T) {
 	s.tables = s.loadSchema(t, schema.DefaultTables)
 
 	west := s.west[0]
-	s.put(t, west, map[string]string{"/etc/ferryman/desired.yaml": s.yamlBlocks(t, "Creating one")[0]})
+	s.sourceCA = map[string]string{west: s.ferryman(t, s.east[0], "certs database-ca")}
+	s.put(t, west, map[string]string{
+		"/etc/ferryman/desired.yaml": withManagedTLS(s.yamlBlocks(t, "Creating one")[0]) + s.sourceCALine(west),
+	})
 	s.runInSrv(t, west, strings.Replace(page[1], "init orders", "init orders-west", 1))
 	s.insert(t, s.east[0], 2)
 	s.awaitStandbyRows(t, s.west, "1 2")
 	s.awaitOutput(t, west, "status", "this is a standby cluster(?s:.*)Standby streaming from n.:5432; last replayed commit")
 	t.Log(s.ferryman(t, west, "status"))
 	awaitHealthChecks(t, west, standbyChecks)
+	s.awaitVerifiedReplication(t)
+	s.sourceCA[s.east[0]] = s.ferryman(t, west, "certs database-ca")
 	harness.Slow.Until(t, "the metric that silences the alerts", func() error {
 		_, text, err := s.getTelemetry(west, "/metrics")
 		if err == nil && !regexp.MustCompile(`ferryman_writes_unavailable_timestamp_seconds\{.*code="standby"`).MatchString(text) {
@@ -223,6 +239,7 @@ func (s *standbyTest) switchSites(t *testing.T) {
 	s.setStandby(t, s.west, position.ReplaceAllString(blocks[1], position.FindString(status)))
 	s.insert(t, s.west[0], 5)
 	s.awaitStandbyRows(t, s.east, "1 2 3 4 5")
+	s.awaitVerifiedReplication(t)
 	s.tables.compare(t, s.west...)
 	awaitHealthChecks(t, s.west[0], map[string]int{"/primary": 200})
 	for _, host := range s.east {
@@ -269,6 +286,7 @@ func (s *standbyTest) sourceIsLost(t *testing.T) {
 			return len(db.Instance.SetAside) == 1
 		})
 	})
+	s.awaitVerifiedReplication(t)
 	s.tables.compare(t, labHosts...)
 	t.Log(s.ferryman(t, s.east[0], "events"), "\n", s.ferryman(t, s.west[0], "status"))
 }

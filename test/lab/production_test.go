@@ -60,7 +60,7 @@ func TestProductionGuide(t *testing.T) {
 	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
 	s.awaitCleanReview(t)
 	s.awaitOutputOnAll(t, localPsql+"'show shared_buffers'", "512MB")
-	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+	s.awaitVerifiedReplication(t)
 
 	s.trust(t, s.run(t, "n2", "cat /srv/orders-ca.pem"))
 	s.url = strings.Replace(s.run(t, "n2", "cat /srv/shop.url"), "orders-ca.pem", s.caFile, 1)
@@ -77,6 +77,13 @@ func TestProductionGuide(t *testing.T) {
 		scenario{"HAProxy", s.connectThroughHAProxy},
 		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
 		scenario{"other certificates and back", s.changeIssuer}, scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
+}
+
+// awaitVerifiedReplication waits until every replica streams from a source that it has verified.
+func (s labCluster) awaitVerifiedReplication(t *testing.T) {
+	t.Helper()
+	s.awaitOutputOnAll(t, localPsql+`"select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver `+
+		`where status = 'streaming' and conninfo ~ 'verify-full')"`, "t")
 }
 
 // trust gives the client a CA file.
@@ -222,7 +229,7 @@ func (s *productionTest) renew(t *testing.T) {
 	s.run(t, "n1", "rm /var/lib/postgresql/*/ferryman-server.pem")
 	s.runBlock(t, "n2", strings.Join(guideBlocks(t, "postgresql/tls.md", "Certificates from Ferryman"), "\n"))
 	s.awaitOutputOnAll(t, "openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | "+
-		"openssl x509 -noout -ext subjectAltName | grep -c db.example.com", "1")
+		"openssl x509 -noout -ext subjectAltName | grep -c 'db.example.com.*IP Address:10.0.0.100'", "1")
 	s.checkWrites(t, false)
 }
 

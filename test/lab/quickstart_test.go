@@ -102,12 +102,13 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	s.installPackages(t, create[0])
 	s.mustSQL(t, "n1", "create table kept (n int)", "alter system set listen_addresses = '*'")
 	s.onAll(t, "install -d -o postgres /shared/backups /srv/ts")
+	s.put(t, "n3", map[string]string{"/etc/systemd/system/postgresql@.service.d/sandbox.conf": "[Service]\nProtectHome=yes\n"})
 	// The lab's overlay file system cannot rename the image's directories, so they are copied.
 	s.runBlock(t, "n1", "systemctl stop postgresql@15-main; cd /var/lib/postgresql/15; "+
 		"cp -a main copy; rm -r main; mv copy main; systemctl start postgresql@15-main")
 	s.quickStart(t, strings.TrimSpace(create[1])+" --adopt --tablespace /srv/ts", joinByPage(t))
 	s.runBlock(t, "n2", quickRollouts+"\n"+create[3]+"\n"+productionPage(t, "On any one host")[0])
-	s.awaitOutputOnAll(t, localPsql+`"select count(*) from pg_stat_wal_receiver where conninfo !~ 'verify-full'"`, "0")
+	s.awaitVerifiedReplication(t)
 
 	s.runBlock(t, "n2", "ferryman switchover n1 --yes")
 	s.mustSQL(t, "n1", "create tablespace ts location '/srv/ts'", "create table dropped tablespace ts as select 7")
@@ -122,15 +123,16 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 			"ferryman setup; systemctl restart ferryman")
 	}
 	s.awaitOutputOnAll(t, localPsql+"'table dropped'", "7")
-	s.awaitOutputOnAll(t, localPsql+`"select not pg_is_in_recovery() or exists (select from pg_stat_wal_receiver `+
-		`where status = 'streaming' and conninfo ~ 'verify-full')"`, "t")
+	s.awaitVerifiedReplication(t)
 
-	// The primary archives to a new backup disk at once. Only the agent's sandbox keeps the old one.
+	// The primary archives to a new backup disk at once. Only a sandbox keeps the old one.
 	s.run(t, "n1", "cp -a /shared /copy && umount --lazy /shared && mount --bind /copy /shared")
 	s.mustSQL(t, "n1", "insert into kept values (2)")
 	segment := s.mustSQL(t, "n1", "select pg_walfile_name(pg_switch_wal())")
 	s.awaitOutput(t, "n2", "status", `the\s+agent\s+still\s+uses`)
 	s.run(t, "n1", `timeout 60 sh -c 'until find /copy -name "`+segment+`-*" | grep -q .; do sleep 0.2; done'`)
+	s.run(t, "n3", "cp -a /shared /copy && umount /shared && mount --bind /copy /shared && systemctl restart ferryman-guard ferryman")
+	s.awaitOutput(t, "n2", "status", `the\s+database\s+still\s+uses`)
 }
 
 func TestQuickStartKeepsVolumes(t *testing.T) {

@@ -150,7 +150,7 @@ func TestPlan(t *testing.T) {
 		"TLS and a desired state": {choice: Choice{Engine: "redis"}, request: Request{TLS: true, Desired: []byte("nodes: 3")},
 			want: "--tls has no effect", not: "systemctl"},
 		"data":                     {request: Request{Content: holding(engine.PrimaryData)}, want: "pass --adopt", not: "systemctl"},
-		"adopted":                  {request: Request{Content: holding(engine.PrimaryData), Adopt: true}, want: "mode: manual", not: "systemctl stop\nmv "},
+		"adopted":                  {request: Request{Content: holding(engine.PrimaryData), Adopt: true, Memory: 8 << 30}, want: "mode: manual", not: "systemctl stop\nmv \nshared_buffers"},
 		"replaced":                 {request: Request{Content: holding(engine.PrimaryData), ReplaceData: true}, want: "as \"postgres\": sh -c for path"},
 		"bootstrap from a replica": {request: Request{Content: holding(engine.ReplicaData)}, want: "is a replica", not: "systemctl"},
 		"a replica joins": {request: Request{Content: holding(engine.ReplicaData), Invitation: invited(password), Token: "T"},
