@@ -59,6 +59,7 @@ func (s *service) certificateFile() string {
 }
 
 // certificateExpiry returns when the certificate that the next start would load expires, or zero.
+// NDB takes the CAs from the same file.
 func (s *service) certificateExpiry() time.Time {
 	return certchain.Expiry(certchain.Read(s.certificateFile()))
 }
@@ -70,7 +71,7 @@ func (s *service) checkCertificate(parameters map[string]string) error {
 		return nil
 	}
 	if end := s.certificateExpiry(); !end.IsZero() && time.Now().After(end) {
-		return fmt.Errorf("the certificate %s, or its CA, expired on %s; renew it with ndb_sign_keys",
+		return fmt.Errorf("the certificate %s, or its CA, expired on %s; before you renew it, see docs/ndb/security.md",
 			s.certificateFile(), end.Format(time.DateOnly))
 	}
 	return nil
@@ -79,7 +80,8 @@ func (s *service) checkCertificate(parameters map[string]string) error {
 // tlsStatus returns the first expiry among the certificates that the node has loaded and would
 // load, and the agent's client certificate. It returns nil if there are none.
 func (s *service) tlsStatus(v snapshot) *model.TLSStatus {
-	end := certchain.Earlier(s.certificateExpiry(), certchain.Expiry(certchain.Read(s.cfg.Extra[keyTLSCert])))
+	client := certchain.Expiry(certchain.Read(s.cfg.Extra[keyTLSCert]), certchain.Read(s.cfg.Extra[keyTLSCA])...)
+	end := certchain.Earlier(s.certificateExpiry(), client)
 	if v.running() {
 		end = certchain.Earlier(end, v.launch.CertificateExpiry)
 	}

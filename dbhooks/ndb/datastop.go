@@ -17,7 +17,7 @@ import (
 // checkpoint, and a data node exits when a write fails.
 const minFreeSpace model.Bytes = 64 << 20
 
-// blockers returns why the states of the nodes forbid stopping the started data node id.
+// blockers returns why the started data node id must not be stopped.
 func (d *dataNode) blockers(v snapshot, status mgm.Status, id int) (reasons []string) {
 	var absent []int
 	status.Nodes = slices.Clone(status.Nodes)
@@ -33,6 +33,9 @@ func (d *dataNode) blockers(v snapshot, status mgm.Status, id int) (reasons []st
 	}
 	if err := status.CanStop(id, absent...); err != nil {
 		reasons = append(reasons, err.Error())
+	}
+	if err := d.checkCertificate(v.stored.Parameters); err != nil && !v.isLeaving() {
+		reasons = append(reasons, "the data node could not start again: "+err.Error())
 	}
 	for _, n := range status.OfType(mgm.Management) {
 		p, placed := v.topology.ByID(n.ID)
@@ -133,12 +136,12 @@ func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client
 // checkCluster runs the checks that are too costly for Status.
 func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
-	err := cmp.Or(d.checkStart(v, own), d.checkOwnDirs(ctx, v, own), d.checkCertificate(v.stored.Parameters))
+	err := cmp.Or(d.checkStart(v, own), d.checkOwnDirs(ctx, v, own))
 	if err == nil && d.initialChanged(v) {
 		err = d.checkRoomForInitialRestart(v, own)
 	}
 	// Removing the node is a remedy for a host on which it could not start.
-	if err != nil && !v.leaving && v.self.Stage != model.StageLeaving {
+	if err != nil && !v.isLeaving() {
 		return blocked("the data node could not start again: " + err.Error())
 	}
 	backup, err := client.RunningBackup(ctx)

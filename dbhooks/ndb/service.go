@@ -75,6 +75,9 @@ type snapshot struct {
 
 func (v snapshot) running() bool { return v.process.PID != 0 }
 
+// isLeaving reports whether the service or its host is being removed.
+func (v snapshot) isLeaving() bool { return v.leaving || v.self.Stage == model.StageLeaving }
+
 // spareSearch is how often Status searches all processes for the server of a spare service.
 const spareSearch = 10 * time.Second
 
@@ -179,7 +182,7 @@ func portOf(address string) int {
 // startBlockers returns a reason not to stop the node if it could not start again.
 func (s *service) startBlockers(v snapshot) []string {
 	why := whyFull(s.disk(s.cfg.Dir)) // a start writes files
-	if err := s.checkCertificate(v.stored.Parameters); err != nil && !v.leaving {
+	if err := s.checkCertificate(v.stored.Parameters); err != nil && !v.isLeaving() {
 		why = err.Error()
 	}
 	if why != "" {

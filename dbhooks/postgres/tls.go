@@ -34,7 +34,7 @@ func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info
 	if err != nil {
 		return err
 	}
-	status.Ends = certchain.Expiry(chain, certchain.Read(e.cfg.Extra[option.TLSCA])...)
+	status.Ends = certchain.FirstExpiry(chain, e.cfg.Extra[option.TLSCert], e.cfg.Extra[option.TLSCA])
 	if host, _, _ := net.SplitHostPort(e.cfg.Address); chain != nil && cluster.TLS != nil {
 		status.Issuer = dbca.Issuer(chain[0], host, cluster.TLS.Trusted, time.Now())
 	}

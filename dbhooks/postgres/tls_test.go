@@ -205,9 +205,12 @@ func TestLaggingReplicaKeepsItsConnection(t *testing.T) {
 		Trusted: append(cluster.TLS.Trusted, string(own)), Verifiable: []string{primary.cfg.Address}}})
 	replica.untilWithUpkeep("it has a certificate", func(in model.Instance) bool { return in.TLS != nil && in.TLS.Issuer != "" })
 	replica.answers("select current_setting('primary_conninfo') ~ 'verify-full'", "f")
+	replica.untilWithUpkeep("it reports that, and its expiry", func(in model.Instance) bool {
+		return in.TLS != nil && in.TLS.Unverified && in.TLS.Ends.Equal(dbca.ReadServer(replica.cfg.Dir).NotAfter)
+	})
 
 	replica.ask("select pg_wal_replay_resume()")
-	replica.untilWithUpkeep("it verifies its source", func(model.Instance) bool {
-		return replica.ask("select count(*) from pg_stat_wal_receiver where status = 'streaming' and conninfo ~ 'verify-full'") == "1"
+	replica.untilWithUpkeep("it verifies its source", func(in model.Instance) bool {
+		return in.TLS != nil && !in.TLS.Unverified && replica.ask("select count(*) from pg_stat_wal_receiver where status = 'streaming' and conninfo ~ 'verify-full'") == "1"
 	})
 }

@@ -51,6 +51,16 @@ func expiry(c *x509.Certificate, authorities []*x509.Certificate) time.Time {
 	return Earlier(c.NotAfter, longest)
 }
 
+// FirstExpiry is like Expiry for a server's chain, but also covers the client certificate that is
+// used with it. Either path may be empty. The result is zero for a server without TLS.
+func FirstExpiry(server []*x509.Certificate, clientFile, caFile string) time.Time {
+	if len(server) == 0 {
+		return time.Time{}
+	}
+	roots := Read(caFile)
+	return Earlier(Expiry(server, roots...), Expiry(Read(clientFile), roots...))
+}
+
 // Earlier returns the earlier of two expiry times, either of which may be zero for unknown.
 func Earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {

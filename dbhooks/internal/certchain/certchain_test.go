@@ -1,7 +1,13 @@
 package certchain
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"os"
 	"testing"
 	"time"
 )
@@ -29,6 +35,27 @@ func TestExpiry(t *testing.T) {
 	} {
 		if got := Expiry(tt.chain, tt.roots...).Unix(); got != tt.want {
 			t.Errorf("%s: got %d, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestFirstExpiryReadsBothFiles(t *testing.T) {
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	ca := &x509.Certificate{Subject: pkix.Name{CommonName: "CA"}}
+	file := func(name string, end int64) string {
+		path, template := t.TempDir()+"/cert.pem", &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotAfter: time.Unix(end, 0)}
+		der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), key)
+		if err = errors.Join(err, os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	for want, files := range map[int64][2]string{50: {}, 40: {file("client", 40), file("CA", 90)}, 30: {"", file("CA", 30)}} {
+		if got := FirstExpiry(Read(file("server", 50)), files[0], files[1]).Unix(); got != want {
+			t.Errorf("got %d, want %d", got, want)
+		}
+		if got := FirstExpiry(nil, files[0], files[1]); !got.IsZero() {
+			t.Errorf("without TLS: got %v", got)
 		}
 	}
 }

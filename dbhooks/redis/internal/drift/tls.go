@@ -153,7 +153,7 @@ func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (
 	if err != nil {
 		return status, err
 	}
-	status.Ends = certchain.Expiry(chain, certchain.Read(w.cfg.Extra[option.TLSCA])...)
+	status.Ends = certchain.FirstExpiry(chain, w.cfg.Extra[option.TLSCert], w.cfg.Extra[option.TLSCA])
 	if host, _, _ := net.SplitHostPort(w.cfg.Address); managed != nil {
 		status.Issuer = dbca.Issuer(chain[0], host, managed.Trusted, time.Now())
 	}

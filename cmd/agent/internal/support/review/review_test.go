@@ -154,3 +154,14 @@ func TestFindingsAboutTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceOfTheEngineIsReported(t *testing.T) {
+	r := cluster("a", "b", "c")
+	v := r.View.Nodes["n2"]
+	v.Status.Services = []model.ServiceStatus{{Instance: model.Instance{Advice: []string{"shared_buffers is small; raise it"}}}}
+	r.View.Nodes["n2"] = v
+	found := slices.DeleteFunc(Cluster(r), func(f Finding) bool { return f.Topic != "settings" })
+	if !strings.Contains(fmt.Sprint(found), "on n2: shared_buffers is small") {
+		t.Errorf("got %+v", found)
+	}
+}

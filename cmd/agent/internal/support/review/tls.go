@@ -24,7 +24,7 @@ func (r *reviewer) reviewTLS() {
 	remedy, renew := "turn on database.tls.managed, as docs/"+engine+"/tls.md describes", "replace it, and reload the database"
 	switch {
 	case r.State.Topology != nil:
-		renew = "renew it, then raise database.restartGeneration before that day"
+		renew = "renew it, as docs/ndb/security.md describes"
 	case r.State.Standby != nil:
 		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"
 	case r.doc.Database.TLS.Managed:
@@ -40,7 +40,7 @@ func (r *reviewer) reviewTLS() {
 			case tls.Ends.IsZero():
 				plaintext = append(plaintext, m.Name)
 			case tls.Ends.Sub(r.Time) < certificateWarning:
-				r.add("tls", renew, "the certificate of %s on %s, or its CA, is valid only until %s",
+				r.add("tls", renew, "a server, client or CA certificate of %s on %s is valid only until %s",
 					serviceName(m, svc), m.Name, tls.Ends.Format(time.DateOnly))
 			}
 			if tls.Unverified {
