@@ -253,7 +253,7 @@ func (e *Engine) describeDown(p *postmaster.Process, data string, out *model.Ins
 			out.Reason += fmt.Sprintf("; process %d is starting", p.Pid)
 		} else {
 			out.Reason += fmt.Sprintf("; PostgreSQL (process %d) is listening on another address; set "+
-				"database.connect to that address", p.Pid)
+				"database.connect to that address, or correct database.listen", p.Pid)
 		}
 	}
 	out.Reason = cmp.Or(p.DescribeArchiving(), datadir.DescribeFullDisk(data), out.Reason)

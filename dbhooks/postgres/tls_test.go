@@ -181,13 +181,49 @@ func TestDryRunChecksTheCertificateThatReplacesAManagedOne(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil).bootstrap()
 	n.certify()
-	own := expiredCertificate(t)
-	for file, blocked := range map[string]bool{own: false, own + ".missing": true} {
-		args := model.Args{DryRun: true, Parameters: map[string]string{"ssl": "on", "ssl_cert_file": file, "ssl_key_file": own}}
-		if got := n.must(model.OpPreflight, args).Blockers; (len(got) > 0) != blocked {
-			t.Errorf("%s: got the blockers %q, want any: %t", file, got, blocked)
+	own, expired := filepath.Join(t.TempDir(), "own.pem"), expiredCertificate(t)
+	valid, err := os.ReadFile(dbca.ServerFile(n.cfg.Dir))
+	succeed(t, err, os.WriteFile(own, valid, 0o600))
+	for _, tt := range []struct{ file, key, want string }{
+		{own, own, "[]"}, {own + ".missing", own, "could not load"}, {expired, expired, "valid only from"},
+	} {
+		args := model.Args{DryRun: true, Parameters: map[string]string{"ssl": "on", "ssl_cert_file": tt.file, "ssl_key_file": tt.key}}
+		if got := fmt.Sprint(n.must(model.OpPreflight, args).Blockers); !strings.Contains(got, tt.want) {
+			t.Errorf("%s: got the blockers %s, want %s", tt.file, got, tt.want)
 		}
 	}
+}
+
+const rsaCiphers = "EECDH+aRSA+AESGCM"
+
+func TestParametersThatBreakTheHandshakeAreRejected(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	n.certify()
+	for _, tt := range []struct{ ciphers, version, blocker, failure string }{
+		{rsaCiphers, "TLSv1.2", "no cipher for the certificate's ECDSA key", "no TLS handshake"},
+		{"EECDH+AESGCM", "TLSv1.2", "[]", "<nil>"},
+		{rsaCiphers, "TLSv1.3", "[]", "<nil>"},
+	} {
+		args := model.Args{Parameters: map[string]string{
+			"ssl_ciphers": tt.ciphers, "ssl_min_protocol_version": tt.version, "ssl_max_protocol_version": tt.version}}
+		blockers := fmt.Sprint(n.must(model.OpPreflight, args).Blockers)
+		n.must(model.OpConfigure, args)
+		if _, err := n.try(model.OpVerify, args); !strings.Contains(blockers, tt.blocker) || !strings.Contains(fmt.Sprint(err), tt.failure) {
+			t.Errorf("%+v: got the blockers %s, and then %v", tt, blockers, err)
+		}
+	}
+}
+
+func TestNoCertificateIsIssuedThatTheCiphersExclude(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"ssl_ciphers": rsaCiphers}})
+	ca, err := dbca.Create(n.cfg.Dir, "shop", time.Now())
+	succeed(t, err)
+	n.setCluster(dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(ca), Trusted: []string{string(ca)}}})
+	n.untilWithUpkeep("it names the cause", warnsOf("ssl_ciphers has no cipher"))
+	n.answers("show ssl", "off")
 }
 
 func TestLaggingReplicaKeepsItsConnection(t *testing.T) {

@@ -113,7 +113,7 @@ var folders = []struct {
 		pg + "replslot", pg + "session", pg + "wal",
 	}},
 	{pg + "serverconf", []string{
-		"internal/dbca",
+		"internal/dbca", "dbhooks/internal/certchain",
 		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
 		pg + "subprocess", pg + "wal", "internal/wait", "internal/engines/handback",

@@ -125,12 +125,15 @@ func (k *Checker) CheckParameters(ctx context.Context, args model.Args) ([]strin
 
 // checkHost returns what the host lacks for a start with the parameters, or "". Only a preflight
 // uses it: after the server has stopped, a false alarm must not prevent the attempt to start.
-func (k *Checker) checkHost(ctx context.Context, args model.Args) string {
+func (k *Checker) checkHost(ctx context.Context, c *session.Client, args model.Args) string {
 	t, _ := k.settings.NewTrial(args.Home, args.Parameters) // CheckParameters reports an error
 	if t == nil {
 		return ""
 	}
 	defer t.Close()
+	if err := t.CheckTLSChange(ctx, c, args.Parameters); err != nil {
+		return err.Error()
+	}
 	return t.DescribeHostProblem(ctx, args.Parameters)
 }
 

@@ -72,7 +72,7 @@ func (k *Checker) CheckRunning(
 			}
 		}
 		result.Blockers = append(result.Blockers, wrong...)
-		block(k.checkHost(ctx, args))
+		block(k.checkHost(ctx, c, args))
 		if len(wrong) == 0 && !in.Upstream { // the primary's values determine the order
 			first, wrong, err := k.settings.RolloutOrder(ctx, args.Home, args.Parameters, c)
 			if err != nil {

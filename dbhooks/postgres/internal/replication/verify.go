@@ -91,7 +91,10 @@ func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, er
 			return result, err
 		}
 	}
-	return result, m.settings.CheckRunning(ctx, c, parameters)
+	if err := m.settings.CheckRunning(ctx, c, parameters); err != nil {
+		return result, err
+	}
+	return result, m.settings.CheckHandshake(ctx, c, parameters)
 }
 
 // shortcutTime bounds hasReplayed, because a slow failure prolongs the write downtime. It exceeds

@@ -2,6 +2,7 @@ package serverconf
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -48,7 +49,7 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 			break
 		}
 		if checked, err := m.checkTLSWouldLoad(ctx); err != nil {
-			failure = renewalFailure{fmt.Errorf("cannot turn ssl on: %w", err), now.Add(RecheckInterval)}
+			failure = renewalFailure{fmt.Errorf("TLS would not work: %w", err), now.Add(RecheckInterval)}
 		} else if checked {
 			failure.err = order.Issue(m.cfg.Dir, now)
 		}
@@ -80,7 +81,8 @@ func (m *Manager) AwaitCAKey(ctx context.Context) {
 }
 
 // checkTLSWouldLoad returns an error if ssl = on could keep the server from starting: it was built
-// without TLS, or would load files that it does not load now.
+// without TLS, or would load files that it does not load now. It also checks that the ciphers suit
+// Ferryman's key.
 func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err error) {
 	parameters, err := m.data.Parameters()
 	if err != nil {
@@ -91,8 +93,8 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err erro
 		return false, err
 	}
 	defer t.Close()
-	if now, err := t.Show(ctx, "ssl"); err == nil && now == "on" {
-		return true, nil
+	if err := t.checkCiphers(ctx, x509.ECDSA); err != nil || t.valueOf(ctx, "ssl") == "on" {
+		return true, err
 	}
 	for _, name := range []string{"ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"} {
 		if path, err := t.Show(ctx, name, conf.Set("ssl", "on")); err != nil {

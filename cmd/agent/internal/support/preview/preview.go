@@ -70,10 +70,7 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
 	p.Warnings = append(p.Warnings, repetitionWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
-	if before.TLSPolicy().Managed && !r.State.TLSPolicy().Managed {
-		p.Warnings = append(p.Warnings, "Ferryman will no longer issue or renew the databases' certificates; "+
-			"clients that verify them will fail unless you install your own")
-	}
+	p.Warnings = append(p.Warnings, tlsWarnings(before.TLSPolicy(), r.State.TLSPolicy())...)
 	if descriptor.ParameterWarnings != nil && before.Accepted != nil && r.State.Standby == nil {
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
 	}
@@ -318,3 +315,18 @@ func isOlder(a, b string) bool {
 const redistributionCost = "while a table is redistributed, which takes about 10 seconds even if it is small, " +
 	"all queries on it wait on the SQL node that does the work; on the others they wait for a few " +
 	"seconds if the table has triggers"
+
+// tlsWarnings names the changes after which verifying clients can fail.
+func tlsWarnings(before, after model.TLSPolicy) (warnings []string) {
+	if before.Managed && !after.Managed {
+		return []string{"Ferryman will no longer issue or renew the databases' certificates; " +
+			"clients that verify them will fail unless you install your own"}
+	}
+	for _, name := range before.Names {
+		if !slices.Contains(after.Names, name) {
+			warnings = append(warnings, "database.tls.names no longer has "+name+
+				"; keep it in the list if clients verify the server under that name")
+		}
+	}
+	return warnings
+}

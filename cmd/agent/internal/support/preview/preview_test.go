@@ -14,7 +14,7 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 	active := func() document {
 		return document{Generation: 1, Nodes: 3, Database: model.Database{
 			Engine: "postgresql", Durability: model.DurabilityRequired,
-			Parameters: map[string]string{"max_connections": "100"}, TLS: model.TLSPolicy{Managed: true},
+			Parameters: map[string]string{"max_connections": "100"}, TLS: model.TLSPolicy{Managed: true, Names: []string{"vip"}},
 		}}.WithDefaults()
 	}
 	set := func(name, value string) func(*document) {
@@ -32,7 +32,8 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		"synchronous_commit off": {set("synchronous_commit", "off"), "conflicts with database.durability"},
 		"two nodes":              {func(d *document) { d.Nodes = 2 }, "no automatic failover"},
 		"capped deadline":        {func(d *document) { d.Rollout.StepDeadline *= 6 }, "raise rollout.progressDeadline"},
-		"no managed TLS":         {func(d *document) { d.Database.TLS.Managed = false }, "no longer issue or renew"},
+		"no managed TLS":         {func(d *document) { d.Database.TLS = model.TLSPolicy{} }, "no longer issue or renew"},
+		"another TLS name":       {func(d *document) { d.Database.TLS.Names = []string{"app"} }, "no longer has vip"},
 		"no spare replica":       {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
 	} {
 		old, doc := active(), active()
