@@ -22,7 +22,8 @@ type failoverModel struct {
 	blocked   map[[2]*simNode]bool // the links, from one host to another, that drop messages
 	ready     bool                 // the leader has committed its first barrier
 	proposing bool
-	asks      []model.Request // requests that wait for the commit
+	proposed  []model.Transition // by the decision that awaits its commit
+	asks      []model.Request    // requests that wait for the commit
 	edgeAt    time.Time
 	judged    model.ServiceStatus // the primary's status at the last decision
 	yielded   bool                // a failover was followed by a corrective switchover

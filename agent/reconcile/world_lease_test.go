@@ -1,6 +1,7 @@
 package reconcile_test
 
 import (
+	"slices"
 	"time"
 
 	"ferryman/agent/lease"
@@ -348,7 +349,8 @@ func (w *world) hasOtherCopy(n *simNode) bool {
 		if o == n || !member || m.Want == model.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {
 			continue
 		}
-		if w.state.IsSuperseded(o.id) {
+		leaves := func(t model.Transition) bool { return t.Node == o.id && t.Want == model.WantLeaving }
+		if w.state.IsSuperseded(o.id) || w.proposing && slices.ContainsFunc(w.proposed, leaves) {
 			continue
 		}
 		if w.sync == 0 || len(missing(w.acked, o.db.log)) == 0 {
