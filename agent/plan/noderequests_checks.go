@@ -7,6 +7,7 @@ import (
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -52,6 +53,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 	case reinit && !c.HasRoles() && (!c.PrimaryReachable() || !c.PrimaryService().Instance.Writable):
 		return "the primary is not accepting writes, so the data on " + n.Name() +
 			" may be needed for a failover"
+	case c.SinglePrimary && !n.Primary && positions.IsAheadOfPrimary(c, n):
+		return n.Name() + " has writes that the primary lacks, which a restart could lose; see `ferryman status`"
 	case svc.Unit.Other != "":
 		return "Ferryman does not control the database process on " + n.Name() + upgrade.Detail(svc.Unit.Unfit)
 	case (!reinit || c.HasRoles() && svc.Up()) && len(in.Blockers) > 0:

@@ -47,7 +47,8 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 
 // advanceUpdates advances the open node updates. Even while updates are on hold, it completes the
 // update of an agent that has restarted, because the host waits only briefly for that confirmation.
-// A halted rollout abandons its database updates, and the repair rule takes over.
+// A halted rollout abandons its database updates, and the repair rule takes over. It also abandons
+// the update of a lost agent, which would keep its host from being replaced.
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		switch agent := u.Part == model.PartAgents; {
@@ -55,7 +56,7 @@ func advanceUpdates(c *facts.Cluster, p *proposal) {
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
-		case !agent && u.r.Status == model.PartHalted:
+		case u.r.Status == model.PartHalted && (!agent || c.IsOverdue(u.n)):
 			u.abandon(p, "the rollout is halted")
 		}
 	}

@@ -157,8 +157,8 @@ func describeStandbyLoss(c *facts.Cluster, best standbyNode) string {
 }
 
 // isSwitchingSites reports whether a promotion is pending, or the former primary is restarting
-// after a demotion. A promotion does not count while every candidate keeps crashing, because only
-// a rollout may be able to repair them.
+// after a demotion. A promotion does not count while every candidate keeps crashing or awaits its
+// clone for a major upgrade, because only a rollout may be able to repair them.
 func isSwitchingSites(c *facts.Cluster) bool {
 	standby := c.State.Standby
 	if standby == nil || !c.State.Initialised {
@@ -171,7 +171,7 @@ func isSwitchingSites(c *facts.Cluster) bool {
 	})
 	hasCandidate := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
 		crashes := func(svc model.ServiceStatus) bool { return !svc.Up() && keepsFailing(c, n, svc) }
-		return n.Settings.Promotable() && !c.IsDead(n) && !facts.AnyService(n, crashes)
+		return n.Settings.Promotable() && !c.IsDead(n) && !c.State.Major.Holds(n.ID()) && !facts.AnyService(n, crashes)
 	})
 	return c.State.PendingPromotion() != nil && hasCandidate ||
 		standby.Final != nil && restarting && c.Now.Sub(standby.Since) < demotionRestart
