@@ -96,6 +96,11 @@ func (f failover) outgrewAnswer(n upgrade.Node) bool {
 		!f.c.Steps.ReportedSince(asked.LastDone()) {
 		return false
 	}
+	// An unrecorded history has no rank, but may be the one that the old primary started last.
+	if own := asked.LastDone().Outcome.Result; in.History != own.History && in.Position > own.Position &&
+		f.c.State.Order(in.History) == 0 {
+		return true
+	}
 	return !slices.ContainsFunc(f.c.State.Survey(), func(answer model.Held) bool {
 		avoided := f.Cause != "" && answer.Node == f.From
 		return !avoided && answer.History != "" && !positions.IsAhead(f.c, in, positions.InstanceAt(answer.Place()))
