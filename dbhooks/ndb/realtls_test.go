@@ -97,8 +97,9 @@ func TestRealTLS(t *testing.T) {
 		}
 		t.Setenv("HOME", expired)
 		if id == 1 {
-			c.expectStopBlocked(id, "expired on")
-		} else if got := c.status(id).Blockers; !strings.Contains(strings.Join(got, " "), "expired on") {
+			c.expectStopBlocked(id, "Not Authorized") // NDB's own tools are refused first
+		}
+		if got := c.status(id).Blockers; !strings.Contains(strings.Join(got, " "), "expired on") {
 			t.Errorf("node %d: got the blockers %q", id, got)
 		}
 		t.Setenv("HOME", c.dir)
