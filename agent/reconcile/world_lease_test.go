@@ -349,7 +349,7 @@ func (w *world) hasOtherCopy(n *simNode) bool {
 		if o == n || !member || m.Want == model.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {
 			continue
 		}
-		leaves := func(t model.Transition) bool { return t.Node == o.id && t.Want == model.WantLeaving }
+		leaves := func(t model.Transition) bool { return t.Node == o.id && t.Want == model.WantLeaving && t.Lost }
 		if w.state.IsSuperseded(o.id) || w.proposing && slices.ContainsFunc(w.proposed, leaves) {
 			continue
 		}
