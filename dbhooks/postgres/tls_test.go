@@ -218,12 +218,30 @@ func TestParametersThatBreakTheHandshakeAreRejected(t *testing.T) {
 func TestNoCertificateIsIssuedThatTheCiphersExclude(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil).bootstrap()
-	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"ssl_ciphers": rsaCiphers}})
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"ssl": "off", "ssl_ciphers": rsaCiphers}})
 	ca, err := dbca.Create(n.cfg.Dir, "shop", time.Now())
 	succeed(t, err)
 	n.setCluster(dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(ca), Trusted: []string{string(ca)}}})
 	n.untilWithUpkeep("it names the cause", warnsOf("ssl_ciphers has no cipher"))
 	n.answers("show ssl", "off")
+	if len(n.must(model.OpPreflight, model.Args{Parameters: map[string]string{"ssl_ciphers": rsaCiphers}}).Blockers) == 0 {
+		t.Error("the operator's settings would be removed before the server has a certificate")
+	}
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"ssl_ciphers": "HIGH"}})
+	n.answers("show ssl", "on")
+}
+
+func TestExpiredCertificateDoesNotBlockARollback(t *testing.T) {
+	t.Parallel()
+	n, expired := newInstance(t, server(t), nil).bootstrap(), expiredCertificate(t)
+	old := model.Args{Parameters: map[string]string{"ssl": "on", "ssl_cert_file": expired, "ssl_key_file": expired}}
+	n.must(model.OpConfigure, old)
+	for _, args := range []model.Args{old, {}, old} {
+		if got := n.must(model.OpPreflight, args).Blockers; len(got) > 0 {
+			t.Errorf("%v: got the blockers %q", args.Parameters, got)
+		}
+		n.must(model.OpConfigure, args)
+	}
 }
 
 func TestLaggingReplicaKeepsItsConnection(t *testing.T) {

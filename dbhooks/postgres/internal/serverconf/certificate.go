@@ -1,10 +1,12 @@
 package serverconf
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strings"
 	"time"
@@ -18,7 +20,8 @@ import (
 type renewalFailure struct {
 	err error
 	// retry is set if the attempt is expensive.
-	retry time.Time
+	retry      time.Time
+	parameters map[string]string // other ones end the wait
 }
 
 // RenewalError returns why the server's certificate could not be issued or renewed, or nil.
@@ -34,8 +37,10 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	if managed == nil {
 		m.renewal.Store(renewalFailure{})
 		return
-	} else if now.Before(m.renewal.Load().retry) {
-		return
+	} else if last := m.renewal.Load(); now.Before(last.retry) {
+		if parameters, _ := m.data.Parameters(); maps.Equal(parameters, last.parameters) {
+			return
+		}
 	}
 	_ = m.dialer.SaveManagedCA(managed) // it is needed only if database.tls.managed is turned off
 	order := dbca.NewOrder(managed.Signer, m.cfg.Address, managed.Names, life)
@@ -48,8 +53,9 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 		if _, failure.err = order.Signer.ReadKey(m.cfg.Dir); failure.err != nil {
 			break
 		}
-		if checked, err := m.checkTLSWouldLoad(ctx); err != nil {
-			failure = renewalFailure{fmt.Errorf("TLS would not work: %w", err), now.Add(RecheckInterval)}
+		if checked, err := m.checkTLSWouldLoad(ctx, len(managed.Verifiable) == 0); err != nil {
+			parameters, _ := m.data.Parameters()
+			failure = renewalFailure{fmt.Errorf("TLS would not work: %w", err), now.Add(RecheckInterval), parameters}
 		} else if checked {
 			failure.err = order.Issue(m.cfg.Dir, now)
 		}
@@ -81,9 +87,9 @@ func (m *Manager) AwaitCAKey(ctx context.Context) {
 }
 
 // checkTLSWouldLoad returns an error if ssl = on could keep the server from starting: it was built
-// without TLS, or would load files that it does not load now. It also checks that the ciphers suit
-// Ferryman's key.
-func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err error) {
+// without TLS, or would load files that it does not load now. The cluster's first certificate must
+// also suit the ciphers. Once clients may verify the servers, having none would be worse.
+func (m *Manager) checkTLSWouldLoad(ctx context.Context, first bool) (checked bool, err error) {
 	parameters, err := m.data.Parameters()
 	if err != nil {
 		return false, err
@@ -93,7 +99,11 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context) (checked bool, err erro
 		return false, err
 	}
 	defer t.Close()
-	if err := t.checkCiphers(ctx, x509.ECDSA); err != nil || t.valueOf(ctx, "ssl") == "on" {
+	settings := t.tlsSettings(ctx)
+	if first {
+		err = settings.checkCiphers(ctx, x509.ECDSA)
+	}
+	if err = cmp.Or(ctx.Err(), err); err != nil || settings["ssl"] == "on" {
 		return true, err
 	}
 	for _, name := range []string{"ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"} {

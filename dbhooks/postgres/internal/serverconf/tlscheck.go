@@ -20,46 +20,69 @@ import (
 // PostgreSQL loads TLS settings with which clients cannot connect, and the agent's own connection
 // may fall back to plaintext, so the server would look healthy.
 
-// CheckTLSChange fails if the trial's settings would lock out clients that the server of c admits.
-// It leaves existing faults alone, so that they block no unrelated rollout.
-func (t *Trial) CheckTLSChange(ctx context.Context, c *session.Client, parameters map[string]string) error {
-	if !conf.Sets(parameters, "ssl_cert_file", "ssl_ciphers") {
-		return nil
+// tlsSettings has the values of tlsSettingNames.
+type tlsSettings map[string]string
+
+var tlsSettingNames = []string{"ssl", "ssl_cert_file", "ssl_ciphers", "ssl_min_protocol_version"}
+
+func (t *Trial) tlsSettings(ctx context.Context) tlsSettings {
+	s := tlsSettings{}
+	for _, name := range tlsSettingNames {
+		s[name], _ = t.Show(ctx, name) // other checks report an invalid configuration
 	}
-	now, err := c.Settings(ctx, []string{"ssl_cert_file", "ssl_ciphers"})
-	if err != nil || t.valueOf(ctx, "ssl") != "on" {
+	return s
+}
+
+// CheckTLSChange fails if t's parameters would lock out clients. A fault with which the server of c
+// was last seen running is tolerated, so that it blocks neither other changes nor a rollback.
+func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Client, parameters map[string]string) error {
+	current, err := m.data.Parameters()
+	if err != nil || !conf.Sets(parameters, tlsSettingNames...) && !conf.Sets(current, tlsSettingNames...) {
 		return err
 	}
-	path := t.valueOf(ctx, "ssl_cert_file")
-	replaced := path != now["ssl_cert_file"]
-	if !filepath.IsAbs(path) {
-		path = filepath.Join(t.data, path)
+	running, err := c.Settings(ctx, tlsSettingNames)
+	if err != nil {
+		return err
 	}
-	chain := certchain.Read(path)
-	switch end := certchain.Expiry(chain); {
-	case chain == nil: // only the server's unit may be able to read it
-	case replaced && (time.Now().After(end) || time.Now().Before(chain[0].NotBefore)):
-		return fmt.Errorf("ssl_cert_file: %s is valid only from %s to %s, so verifying clients would reject it; "+
-			"replace it, or correct this host's clock", path, chain[0].NotBefore.Format(time.RFC3339), end.Format(time.RFC3339))
-	case replaced || t.valueOf(ctx, "ssl_ciphers") != now["ssl_ciphers"]:
-		return t.checkCiphers(ctx, chain[0].PublicKeyAlgorithm)
+	if fault := tlsSettings(running).check(ctx, t.data); fault != nil {
+		m.toleratedTLSFault.Store(fault.Error())
+	}
+	next := t.tlsSettings(ctx)
+	if m.dialer.ManagedTLS() != nil && replacesCertificate(current) && !replacesCertificate(parameters) {
+		return next.checkCiphers(ctx, x509.ECDSA) // Ferryman's certificate may not exist yet
+	}
+	if fault := next.check(ctx, t.data); fault != nil && fault.Error() != m.toleratedTLSFault.Load() {
+		return fault
 	}
 	return nil
 }
 
-// valueOf returns "" for an invalid configuration, which other checks report.
-func (t *Trial) valueOf(ctx context.Context, name string) string {
-	value, _ := t.Show(ctx, name)
-	return value
+// check fails if clients would reject the certificate, or no cipher suits it.
+func (s tlsSettings) check(ctx context.Context, data string) error {
+	path := s["ssl_cert_file"]
+	if !filepath.IsAbs(path) {
+		path = filepath.Join(data, path)
+	}
+	chain := certchain.Read(path)
+	if s["ssl"] != "on" || chain == nil { // only the server's unit may be able to read it
+		return nil
+	}
+	if end, now := certchain.Expiry(chain), time.Now(); now.After(end) || now.Before(chain[0].NotBefore) {
+		return fmt.Errorf("ssl_cert_file: %s is valid only from %s to %s, so verifying clients would reject it; "+
+			"replace it, or correct this host's clock", path, chain[0].NotBefore.Format(time.RFC3339), end.Format(time.RFC3339))
+	}
+	return s.checkCiphers(ctx, chain[0].PublicKeyAlgorithm)
 }
 
 // checkCiphers fails if ssl_ciphers certainly has none for a key of the given type. Only OpenSSL
 // can expand the list, so nothing is checked on a host without its program.
-func (t *Trial) checkCiphers(ctx context.Context, key x509.PublicKeyAlgorithm) error {
-	list, err := subprocess.Run(ctx, "openssl", nil, "ciphers", "-v", "--", t.valueOf(ctx, "ssl_ciphers"))
-	if err != nil || key != x509.RSA && key != x509.ECDSA || strings.Contains(list, "Au="+key.String()) ||
-		t.valueOf(ctx, "ssl_min_protocol_version") == "TLSv1.3" {
-		return ctx.Err()
+func (s tlsSettings) checkCiphers(ctx context.Context, key x509.PublicKeyAlgorithm) error {
+	if key != x509.RSA && key != x509.ECDSA || s["ssl_min_protocol_version"] == "TLSv1.3" || s["ssl_ciphers"] == "" {
+		return nil
+	}
+	list, err := subprocess.Run(ctx, "openssl", nil, "ciphers", "-v", "--", s["ssl_ciphers"])
+	if err != nil && !strings.Contains(err.Error(), "no cipher match") || strings.Contains(list, "Au="+key.String()) {
+		return nil
 	}
 	return fmt.Errorf("ssl_ciphers has no cipher for the certificate's %s key, so clients could not connect with "+
 		"TLS 1.2; add one, such as ECDHE-%[1]s-AES256-GCM-SHA384", key)
@@ -67,7 +90,8 @@ func (t *Trial) checkCiphers(ctx context.Context, key x509.PublicKeyAlgorithm) e
 
 // CheckHandshake fails if the parameters keep a server from presenting Ferryman's certificate.
 func (m *Manager) CheckHandshake(ctx context.Context, c *session.Client, parameters map[string]string) error {
-	if !conf.Sets(parameters, "ssl_ciphers", "ssl_tls13_ciphers", "ssl_ecdh_curve", "ssl_groups", "ssl_max_protocol_version") {
+	if m.dialer.ManagedTLS() == nil ||
+		!conf.Sets(parameters, "ssl_ciphers", "ssl_tls13_ciphers", "ssl_ecdh_curve", "ssl_groups", "ssl_max_protocol_version") {
 		return nil
 	}
 	now, err := c.Settings(ctx, []string{"ssl", "ssl_cert_file"})
@@ -75,7 +99,7 @@ func (m *Manager) CheckHandshake(ctx context.Context, c *session.Client, paramet
 		return err
 	}
 	if offered, err := m.dialer.OffersTLS(ctx); err != nil || offered {
-		return err
+		return ctx.Err() // a failed connection says nothing about TLS
 	}
 	return errors.New("the server completes no TLS handshake; its ssl_ parameters must allow TLS 1.2 or later, " +
 		"a common curve, and a cipher for an ECDSA key")
