@@ -50,8 +50,8 @@ func (e *Engine) tlsWarnings(cluster dbhooks.ClusterInfo, status model.TLSStatus
 	case err != nil:
 		return []string{fmt.Sprintf("the server's certificate cannot be issued: %v; fix that, or remove database.tls", err)}
 	case status.Issuer == "" && dbca.ReadServer(e.cfg.Dir) != nil:
-		return []string{"the server does not present the certificate that Ferryman has issued; reset the ssl settings " +
-			"of ALTER SYSTEM or, if it was started without Ferryman, run `ferryman restart NODE` for this node"}
+		return []string{"the server does not present the certificate that Ferryman has issued; check the ssl settings, " +
+			"also those of ALTER SYSTEM, or, if it was started without Ferryman, run `ferryman restart NODE` for this node"}
 	case e.cfg.Extra[option.TLSCA] != "" && cluster.Standby == nil:
 		return []string{"database.tls_ca_file has no effect with database.tls.managed; remove it from the " +
 			"agent's configuration"}

@@ -204,6 +204,7 @@ func TestParametersThatBreakTheHandshakeAreRejected(t *testing.T) {
 		{rsaCiphers, "TLSv1.2", "no cipher for the certificate's ECDSA key", "no TLS handshake"},
 		{"EECDH+AESGCM", "TLSv1.2", "[]", "<nil>"},
 		{rsaCiphers, "TLSv1.3", "[]", "<nil>"},
+		{"HIHG", "TLSv1.3", "could not set the cipher list", "<nil>"}, // a reload keeps the old list
 	} {
 		args := model.Args{Parameters: map[string]string{
 			"ssl_ciphers": tt.ciphers, "ssl_min_protocol_version": tt.version, "ssl_max_protocol_version": tt.version}}
@@ -221,7 +222,10 @@ func TestNoCertificateIsIssuedThatTheCiphersExclude(t *testing.T) {
 	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"ssl": "off", "ssl_ciphers": rsaCiphers}})
 	ca, err := dbca.Create(n.cfg.Dir, "shop", time.Now())
 	succeed(t, err)
-	n.setCluster(dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(ca), Trusted: []string{string(ca)}}})
+	// The node still has an earlier certificate, and the rollout has reached another node.
+	succeed(t, dbca.NewOrder(string(ca), n.cfg.Address, nil, dbca.ServerLife).Issue(n.cfg.Dir, time.Now()))
+	n.setCluster(dbhooks.ClusterInfo{TLS: &dbhooks.ManagedTLS{Signer: string(ca), Trusted: []string{string(ca)},
+		Verifiable: []string{"127.0.0.2:5432"}}})
 	n.untilWithUpkeep("it names the cause", warnsOf("ssl_ciphers has no cipher"))
 	n.answers("show ssl", "off")
 	if len(n.must(model.OpPreflight, model.Args{Parameters: map[string]string{"ssl_ciphers": rsaCiphers}}).Blockers) == 0 {

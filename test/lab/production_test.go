@@ -235,7 +235,7 @@ func (s *productionTest) renew(t *testing.T) {
 
 // changeIssuer moves to the operator's own CA and back, and no client may notice.
 func (s *productionTest) changeIssuer(t *testing.T) {
-	const request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 "
+	const request = "openssl req -x509 -newkey rsa:2048 -nodes -days 90 "
 	steps, managed := guideBlocks(t, "postgresql/tls.md", "Your own certificates"), s.ferryman(t, "n1", "certs database-ca")
 	s.trust(t, managed+"\n"+s.run(t, "n1", request+"-subj /CN=own -keyout /shared/own.key -out /shared/own.pem 2>/dev/null; cat /shared/own.pem"))
 	for _, host := range labHosts {
@@ -254,7 +254,9 @@ func (s *productionTest) changeIssuer(t *testing.T) {
 	}
 	restartAgents("echo 'database: {tls_ca_file: /shared/own.pem}' >" + ownCA)
 	s.awaitOutputOnAll(t, localPsql+"'show ssl_cert_file'", "/etc/ssl/db/server.crt")
-	s.runBlock(t, "n2", steps[1])
+	// Each node must keep its RSA certificate until the rollout has lifted this restriction there.
+	s.ferryman(t, "n2", "desired set database.parameters.ssl_ciphers=EECDH+aRSA database.parameters.ssl_max_protocol_version=TLSv1.2 --wait")
+	s.runBlock(t, "n2", strings.TrimSpace(steps[1])+" --unset database.parameters.ssl_ciphers --unset database.parameters.ssl_max_protocol_version")
 	s.awaitOutputOnAll(t, localPsql+`"select current_setting('ssl_cert_file') ~ 'ferryman-server'"`, "t")
 	s.run(t, harness.PrimaryHost(s.currentReport(t)), localPsql+"'select pg_terminate_backend(pid) from pg_stat_replication'")
 	s.checkWrites(t, false)

@@ -27,10 +27,17 @@ type authFiles struct {
 	paths []string
 }
 
-func (m *Manager) findAuthFiles(data string) (f authFiles) {
+func (m *Manager) findAuthFiles(data string) authFiles {
 	parameters, err := m.data.Parameters()
-	host, unread := m.data.HostSettings(data)
-	if err != nil || unread != nil {
+	if err != nil {
+		return authFiles{}
+	}
+	return m.authFilesWith(data, parameters)
+}
+
+func (m *Manager) authFilesWith(data string, parameters map[string]string) (f authFiles) {
+	host, err := m.data.HostSettings(data)
+	if err != nil {
 		return f
 	}
 	all := map[string]string{

@@ -37,9 +37,17 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 	if managed == nil {
 		m.renewal.Store(renewalFailure{})
 		return
-	} else if last := m.renewal.Load(); now.Before(last.retry) {
-		if parameters, _ := m.data.Parameters(); maps.Equal(parameters, last.parameters) {
-			return
+	}
+	parameters, _ := m.data.Parameters() // checkTLSWouldLoad reports an error
+	if last := m.renewal.Load(); now.Before(last.retry) && maps.Equal(parameters, last.parameters) {
+		return
+	}
+	// A certificate from an earlier time would replace the operator's at once, before a rollout
+	// has changed the ciphers.
+	hasOwn := replacesCertificate(parameters)
+	if hasOwn && dbca.ReadServer(m.cfg.Dir) != nil {
+		if _, err := m.checkTLSWouldLoad(ctx, true); errors.Is(err, errNoCipher) {
+			_ = os.Remove(dbca.ServerFile(m.cfg.Dir)) // the next call tries again
 		}
 	}
 	_ = m.dialer.SaveManagedCA(managed) // it is needed only if database.tls.managed is turned off
@@ -53,8 +61,7 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 		if _, failure.err = order.Signer.ReadKey(m.cfg.Dir); failure.err != nil {
 			break
 		}
-		if checked, err := m.checkTLSWouldLoad(ctx, len(managed.Verifiable) == 0); err != nil {
-			parameters, _ := m.data.Parameters()
+		if checked, err := m.checkTLSWouldLoad(ctx, hasOwn || len(managed.Verifiable) == 0); err != nil {
 			failure = renewalFailure{fmt.Errorf("TLS would not work: %w", err), now.Add(RecheckInterval), parameters}
 		} else if checked {
 			failure.err = order.Issue(m.cfg.Dir, now)
@@ -87,9 +94,9 @@ func (m *Manager) AwaitCAKey(ctx context.Context) {
 }
 
 // checkTLSWouldLoad returns an error if ssl = on could keep the server from starting: it was built
-// without TLS, or would load files that it does not load now. The cluster's first certificate must
-// also suit the ciphers. Once clients may verify the servers, having none would be worse.
-func (m *Manager) checkTLSWouldLoad(ctx context.Context, first bool) (checked bool, err error) {
+// without TLS, or would load files that it does not load now. If clients can still do without
+// Ferryman's certificate, which optional says, it must also suit the ciphers.
+func (m *Manager) checkTLSWouldLoad(ctx context.Context, optional bool) (checked bool, err error) {
 	parameters, err := m.data.Parameters()
 	if err != nil {
 		return false, err
@@ -100,7 +107,7 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context, first bool) (checked bo
 	}
 	defer t.Close()
 	settings := t.tlsSettings(ctx)
-	if first {
+	if optional {
 		err = settings.checkCiphers(ctx, x509.ECDSA)
 	}
 	if err = cmp.Or(ctx.Err(), err); err != nil || settings["ssl"] == "on" {

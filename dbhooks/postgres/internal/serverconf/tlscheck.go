@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strings"
 	"time"
@@ -37,8 +38,12 @@ func (t *Trial) tlsSettings(ctx context.Context) tlsSettings {
 // was last seen running is tolerated, so that it blocks neither other changes nor a rollback.
 func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Client, parameters map[string]string) error {
 	current, err := m.data.Parameters()
-	if err != nil || !conf.Sets(parameters, tlsSettingNames...) && !conf.Sets(current, tlsSettingNames...) {
+	if err != nil || maps.Equal(tlsParameters(current), tlsParameters(parameters)) {
 		return err
+	}
+	// DescribeConflict checks the files, which here may be about to be replaced by Ferryman's.
+	if why := m.tryAuthFiles(ctx, authFiles{tls: m.authFilesWith(t.data, parameters).tls}); why != "" && !strings.Contains(why, " file") {
+		return fmt.Errorf("the server would not start: %s; correct the ssl_ parameters", why)
 	}
 	running, err := c.Settings(ctx, tlsSettingNames)
 	if err != nil {
@@ -57,6 +62,12 @@ func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Clien
 	return nil
 }
 
+func tlsParameters(parameters map[string]string) map[string]string {
+	parameters = maps.Clone(parameters)
+	maps.DeleteFunc(parameters, func(name, _ string) bool { return !strings.HasPrefix(strings.ToLower(name), "ssl") })
+	return parameters
+}
+
 // check fails if clients would reject the certificate, or no cipher suits it.
 func (s tlsSettings) check(ctx context.Context, data string) error {
 	path := s["ssl_cert_file"]
@@ -68,11 +79,13 @@ func (s tlsSettings) check(ctx context.Context, data string) error {
 		return nil
 	}
 	if end, now := certchain.Expiry(chain), time.Now(); now.After(end) || now.Before(chain[0].NotBefore) {
-		return fmt.Errorf("ssl_cert_file: %s is valid only from %s to %s, so verifying clients would reject it; "+
+		return fmt.Errorf("ssl_cert_file: %s, with its CAs, is valid only from %s to %s, so verifying clients would reject it; "+
 			"replace it, or correct this host's clock", path, chain[0].NotBefore.Format(time.RFC3339), end.Format(time.RFC3339))
 	}
 	return s.checkCiphers(ctx, chain[0].PublicKeyAlgorithm)
 }
+
+var errNoCipher = errors.New("ssl_ciphers has no cipher")
 
 // checkCiphers fails if ssl_ciphers certainly has none for a key of the given type. Only OpenSSL
 // can expand the list, so nothing is checked on a host without its program.
@@ -81,11 +94,11 @@ func (s tlsSettings) checkCiphers(ctx context.Context, key x509.PublicKeyAlgorit
 		return nil
 	}
 	list, err := subprocess.Run(ctx, "openssl", nil, "ciphers", "-v", "--", s["ssl_ciphers"])
-	if err != nil && !strings.Contains(err.Error(), "no cipher match") || strings.Contains(list, "Au="+key.String()) {
+	if err != nil || strings.Contains(list, "Au="+key.String()) {
 		return nil
 	}
-	return fmt.Errorf("ssl_ciphers has no cipher for the certificate's %s key, so clients could not connect with "+
-		"TLS 1.2; add one, such as ECDHE-%[1]s-AES256-GCM-SHA384", key)
+	return fmt.Errorf("%w for the certificate's %s key, so clients could not connect with "+
+		"TLS 1.2; add one, such as ECDHE-%[2]s-AES256-GCM-SHA384", errNoCipher, key)
 }
 
 // CheckHandshake fails if the parameters keep a server from presenting Ferryman's certificate.
