@@ -28,7 +28,9 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })
 	_, hasCopy := peer(func(o facts.Placed) bool { return o.Group == p.Group })
 	switch {
-	case !placed && !topology.DatabaseUp(c): // it may still hold the node ID that it had
+	// It may still hold its former node ID, and the only copy of that node's data. A database that
+	// is being created has none, and cannot start until the ID is free.
+	case !placed && c.State.Topology.Created && !topology.DatabaseUp(c):
 		return upgrade.Closed("group", "a node group has no healthy member")
 	case !placed:
 		return b.AdmitRegrouping()
