@@ -241,8 +241,11 @@ func (l Log) LastPromotionFailed(node model.NodeID) bool {
 }
 
 // PromotionFailedOnce reports whether node's last promotion failed, and the one before succeeded.
+// Like LastPromotionFailed, it ignores those that are open or were cancelled.
 func (l Log) PromotionFailedOnce(node model.NodeID) bool {
-	all := l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0)
+	all := slices.DeleteFunc(l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0), func(st model.Step) bool {
+		return st.Open() || st.Outcome.Status == model.StatusCancelled
+	})
 	return len(all) > 1 && Failed(all.Last()) && all[len(all)-2].Outcome.Done()
 }
 
