@@ -204,7 +204,7 @@ func TestParametersThatBreakTheHandshakeAreRejected(t *testing.T) {
 		{rsaCiphers, "TLSv1.2", "no cipher for the certificate's ECDSA key", "no TLS handshake"},
 		{"EECDH+AESGCM", "TLSv1.2", "[]", "<nil>"},
 		{rsaCiphers, "TLSv1.3", "[]", "<nil>"},
-		{"HIHG", "TLSv1.3", "could not set the cipher list", "<nil>"}, // a reload keeps the old list
+		{"HIHG", "TLSv1.3", "no valid ciphers available", "<nil>"}, // a reload keeps the old list
 	} {
 		args := model.Args{Parameters: map[string]string{
 			"ssl_ciphers": tt.ciphers, "ssl_min_protocol_version": tt.version, "ssl_max_protocol_version": tt.version}}
