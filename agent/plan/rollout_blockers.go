@@ -98,7 +98,10 @@ func leadsToStop(next upgrade.Next) bool {
 // Most blockers pass within seconds, so the update normally waits, unless its service is drained.
 func (u nodeUpdate) givesWay(w *model.Wait) bool {
 	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
-	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
+	// A stalled failover may need the update of the failed primary.
+	failover := u.c.State.Failover
+	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded" ||
+		w.Code == "failover" && failover != nil && u.c.Elapsed(failover.Began) >= facts.StallAfter
 	return u.isBetweenSteps() &&
 		(needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
 }
