@@ -192,7 +192,7 @@ func (m major) whyNotReady() (why string, brief bool) {
 		case n.Down != "":
 			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
 		case !n.Primary && c.State.Standby == nil && !upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
-			return n.Name() + " is not replicating from the primary yet", false
+			return n.Name() + " is not replicating from the primary yet; `ferryman status` shows why", false
 		case whyCannotRestart(c, svc, model.Release{}) != "":
 			return n.Name() + ": " + whyCannotRestart(c, svc, model.Release{}), false
 		case len(svc.Instance.Blockers) > 0:

@@ -55,7 +55,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 			" may be needed for a failover"
 	case c.SinglePrimary && !n.Primary && positions.IsAheadOfPrimary(c, n):
 		return n.Name() + " has writes that the primary lacks, which a restart could lose; wait for the " +
-			"switchover or, if that keeps failing, run `ferryman failover " + n.Name() + " --primary-is-dead`"
+			"switchover or, if that keeps failing, accept possible data loss with `ferryman failover " + n.Name() +
+			" --primary-is-dead`"
 	case svc.Unit.Other != "":
 		return "Ferryman does not control the database process on " + n.Name() + upgrade.Detail(svc.Unit.Unfit)
 	case (!reinit || c.HasRoles() && svc.Up()) && len(in.Blockers) > 0:
