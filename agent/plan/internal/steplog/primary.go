@@ -233,20 +233,18 @@ func (l Log) LastPromotion() *model.Step {
 }
 
 // LastPromotionFailed reports whether the last attempt to promote node failed or timed out.
-func (l Log) LastPromotionFailed(node model.NodeID) bool {
-	return Failed(l.newest(func(st *model.Step) bool {
-		return st.Op == model.OpPromote && st.Node == node && st.Service == l.state.Primary.Slot &&
-			!st.Open() && st.Outcome.Status != model.StatusCancelled
-	}))
-}
+func (l Log) LastPromotionFailed(node model.NodeID) bool { return len(l.PromotionFailures(node)) > 0 }
 
-// PromotionFailedOnce reports whether node's last promotion failed, and the one before succeeded.
-// Like LastPromotionFailed, it ignores those that are open or were cancelled.
-func (l Log) PromotionFailedOnce(node model.NodeID) bool {
-	all := slices.DeleteFunc(l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0), func(st model.Step) bool {
-		return st.Open() || st.Outcome.Status == model.StatusCancelled
-	})
-	return len(all) > 1 && Failed(all.Last()) && all[len(all)-2].Outcome.Done()
+// PromotionFailures returns node's promotions that failed or timed out since the last one succeeded.
+func (l Log) PromotionFailures(node model.NodeID) (failed Attempts) {
+	for _, st := range l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0) {
+		if st.Outcome.Done() {
+			failed = nil
+		} else if Failed(&st) && st.Outcome.Status != model.StatusCancelled {
+			failed = append(failed, st)
+		}
+	}
+	return failed
 }
 
 // PromotedInEpoch reports whether the primary's last promotion succeeded and was for its epoch.

@@ -63,7 +63,7 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 	}
 	v := election.Decide(evidence, policy)
 	// Another attempt with the old primary is better than waiting for consent to lose its writes.
-	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && c.Steps.PromotionFailedOnce(e.f.From) {
+	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && e.retryIsDue() {
 		policy.Named = e.f.From
 		if again := election.Decide(evidence, policy); again.Outcome == election.Promote {
 			return again
@@ -81,6 +81,12 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 		v.Outcome, v.Reason = election.NeedsConsent, "the last position of "+c.PrimaryName()+" is unknown, and "+unsynchronized
 	}
 	return v
+}
+
+// retryIsDue reports whether the old primary's last promotion failed long enough ago to try again.
+func (e Election) retryIsDue() bool {
+	failed := e.c.Steps.PromotionFailures(e.f.From)
+	return len(failed) == 1 || len(failed) > 1 && e.c.Elapsed(failed.Last().Outcome.Ended) >= facts.Backoff(len(failed))
 }
 
 // contender returns n, whose answer is h, as a node of the election.
@@ -177,8 +183,32 @@ func (e Election) promotedByHand(h model.Held) string {
 		e.c.Name(h.Node), model.HistoryText(h.History))
 }
 
-// regressedSinceAnswer returns an objection if n crashed after answering and lost data, or "".
+// isReloading reports whether n has restarted since its answer h, and has no position yet.
+func (e Election) isReloading(n upgrade.Node, h model.Held) bool {
+	in := e.c.ServiceOn(n).Instance
+	return h.History != "" && n.View.Reachable && in.Running && facts.IsLoading(in)
+}
+
+// ReloadingRival returns a node that might beat the winner of v once it has loaded its data again.
+// There is none if an operator has named the candidate.
+func (e Election) ReloadingRival(v election.Verdict) (upgrade.Node, bool) {
+	for _, h := range e.Answers {
+		n, _ := e.c.Node(h.Node)
+		avoided := e.f.Cause != "" && h.Node == e.f.From
+		if e.f.To == "" && !avoided && e.isReloading(n, h) && len(h.Blockers) == 0 && n.Settings.Promotable() &&
+			(h.Node == v.Node || e.MayBeAheadOf(v.Node, answered(h))) {
+			return n, true
+		}
+	}
+	return upgrade.Node{}, false
+}
+
+// regressedSinceAnswer returns an objection if n crashed after answering and may have lost data, or
+// "".
 func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
+	if e.isReloading(n, h) {
+		return n.Name() + " was restarted after it reported its replication position, and is loading its data"
+	}
 	in, live := e.c.LiveInstance(n)
 	if !live || !positions.IsAhead(e.c, answered(h), in) {
 		return ""
