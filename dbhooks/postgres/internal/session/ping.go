@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -69,7 +70,8 @@ func (d *Dialer) OffersTLS(ctx context.Context) (bool, error) {
 	return chain != nil, err
 }
 
-// ServerChain returns the certificates that the server presents, or nil if it offers no TLS.
+// ServerChain returns the certificates that the server presents, or nil if it offers no TLS or
+// rejects the handshake. A connection that breaks or times out shows neither, and is an error.
 func (d *Dialer) ServerChain(ctx context.Context) (chain []*x509.Certificate, err error) {
 	err = d.withSocket(ctx, d.cfg.Address, func(conn net.Conn) error {
 		request, _ := new(pgproto3.SSLRequest).Encode(nil)
@@ -77,15 +79,25 @@ func (d *Dialer) ServerChain(ctx context.Context) (chain []*x509.Certificate, er
 			return err
 		}
 		var reply [1]byte
-		if _, err := io.ReadFull(conn, reply[:]); err != nil || reply[0] != 'S' {
+		if _, err := io.ReadFull(conn, reply[:]); err != nil || reply[0] == 'N' {
 			return err
+		} else if reply[0] != 'S' {
+			return errors.New("the server could not start a process for the TLS check; see its log")
 		}
 		secured := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // carries no data
 		defer secured.Close()
-		if secured.Handshake() == nil {
+		if err := secured.Handshake(); err == nil {
 			chain = secured.ConnectionState().PeerCertificates
+		} else if isInterrupted(err) {
+			return fmt.Errorf("cannot check the server's certificate: %w", err)
 		}
-		return ctx.Err()
+		return nil
 	})
 	return chain, err
+}
+
+// isInterrupted reports whether a handshake failed without either side having rejected it.
+func isInterrupted(err error) bool {
+	socket, ok := errors.AsType[*net.OpError](err) // crypto/tls uses this type for alerts too
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || ok && (socket.Op == "read" || socket.Op == "write")
 }
