@@ -60,3 +60,34 @@ func TestDryRunYieldsToSteps(t *testing.T) {
 		wantBusy("beside a step", model.Args{})
 	})
 }
+
+// rollbackOnly is an engine whose preflights pass only in a rollback.
+type rollbackOnly struct{ dbhooks.Engine }
+
+func (e rollbackOnly) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op == model.OpPreflight && !args.Rollback {
+		return model.Result{Blockers: []string{"not a rollback"}}, nil
+	}
+	return e.Engine.Do(ctx, op, args)
+}
+
+func TestOnlyStepsOfARollbackAreMarkedAsSuch(t *testing.T) {
+	t.Parallel()
+	for status, blockers := range map[model.PartStatus]int{model.PartOpen: 1, model.PartReverting: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHost(t)
+			deps := h.deps()
+			deps.Services[0].Engine = rollbackOnly{h.db}
+			deps.State = func() model.State {
+				return model.State{Rollout: &model.Rollout{Parts: map[model.Part]model.PartProgress{model.PartDatabase: {Status: status}}}}
+			}
+			a := run(t, deps)
+			if got := a.must(t, step(a.follower(t, 1), model.OpPreflight, model.Args{})).Result.Blockers; len(got) != blockers {
+				t.Errorf("%s: a step got the blockers %q", status, got)
+			}
+			if got, err := a.Preflight(t.Context(), "db", model.Args{}); err != nil || len(got.Blockers) != 1 {
+				t.Errorf("%s: a dry run got %+v, %v", status, got, err)
+			}
+		})
+	}
+}

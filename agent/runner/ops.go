@@ -156,6 +156,7 @@ func (w *watcher) do(ctx context.Context, op model.Op, args model.Args) (effect,
 	}
 	if op == model.OpPreflight {
 		args.Home = w.homeOf(args)
+		args.Rollback = !args.DryRun && w.r.replicatedState().Rollout.Part(model.PartDatabase).Status == model.PartReverting
 	}
 	result, err := w.svc.Engine.Do(ctx, op, args)
 	if errors.Is(err, model.ErrUnsupported) {

@@ -131,7 +131,7 @@ func (k *Checker) checkHost(ctx context.Context, c *session.Client, args model.A
 		return ""
 	}
 	defer t.Close()
-	if err := k.settings.CheckTLSChange(ctx, t, c, args.Parameters); err != nil {
+	if err := k.settings.CheckTLSChange(ctx, t, c, args); err != nil {
 		return err.Error()
 	}
 	return t.DescribeHostProblem(ctx, args.Parameters)

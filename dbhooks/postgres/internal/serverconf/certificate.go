@@ -106,8 +106,8 @@ func (m *Manager) checkTLSWouldLoad(ctx context.Context, optional bool) (checked
 		return false, err
 	}
 	defer t.Close()
-	settings := t.tlsSettings(ctx)
-	if optional {
+	settings, err := t.tlsSettings(ctx)
+	if err == nil && optional {
 		err = settings.checkCiphers(ctx, x509.ECDSA)
 	}
 	if err = cmp.Or(ctx.Err(), err); err != nil || settings["ssl"] == "on" {

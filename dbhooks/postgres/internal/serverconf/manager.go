@@ -21,7 +21,6 @@ type Manager struct {
 	brokenConfig bool // the configuration was invalid in Tend's last round
 
 	renewal           locked.Value[renewalFailure]
-	toleratedTLSFault locked.Value[string] // see CheckTLSChange
 	listens           locked.Value[listenCache]
 	archivedTimelines locked.Value[ArchivedTimelines]
 	archiveFilesErr   locked.Value[error] // why pgBackRest's files are out of date

@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/internal/dbca"
+	"ferryman/model"
 )
 
 // PostgreSQL loads TLS settings with which clients cannot connect, and the agent's own connection
@@ -26,17 +27,20 @@ type tlsSettings map[string]string
 
 var tlsSettingNames = []string{"ssl", "ssl_cert_file", "ssl_ciphers", "ssl_min_protocol_version"}
 
-func (t *Trial) tlsSettings(ctx context.Context) tlsSettings {
-	s := tlsSettings{}
+func (t *Trial) tlsSettings(ctx context.Context) (s tlsSettings, err error) {
+	s = tlsSettings{}
 	for _, name := range tlsSettingNames {
-		s[name], _ = t.Show(ctx, name) // other checks report an invalid configuration
+		if s[name], err = t.Show(ctx, name); err != nil {
+			return nil, fmt.Errorf("cannot read %s: %s", name, ConfigErrors(err.Error()))
+		}
 	}
-	return s
+	return s, nil
 }
 
-// CheckTLSChange fails if t's parameters would lock out clients. A fault with which the server of c
-// was last seen running is tolerated, so that it blocks neither other changes nor a rollback.
-func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Client, parameters map[string]string) error {
+// CheckTLSChange fails if t's parameters would lock out clients. A fault that the server of c has
+// already, or had before the change that is being rolled back, is tolerated.
+func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Client, args model.Args) error {
+	parameters := args.Parameters
 	current, err := m.data.Parameters()
 	if err != nil || maps.Equal(tlsParameters(current), tlsParameters(parameters)) {
 		return err
@@ -45,18 +49,21 @@ func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Clien
 	if why := m.tryAuthFiles(ctx, authFiles{tls: m.authFilesWith(t.data, parameters).tls}); why != "" && !strings.Contains(why, " file") {
 		return fmt.Errorf("the server would not start: %s; correct the ssl_ parameters", why)
 	}
+	if args.Rollback {
+		return nil
+	}
 	running, err := c.Settings(ctx, tlsSettingNames)
 	if err != nil {
 		return err
 	}
-	if fault := tlsSettings(running).check(ctx, t.data); fault != nil {
-		m.toleratedTLSFault.Store(fault.Error())
+	next, err := t.tlsSettings(ctx)
+	if err != nil {
+		return err
 	}
-	next := t.tlsSettings(ctx)
 	if m.dialer.ManagedTLS() != nil && replacesCertificate(current) && !replacesCertificate(parameters) {
 		return next.checkCiphers(ctx, x509.ECDSA) // Ferryman's certificate may not exist yet
 	}
-	if fault := next.check(ctx, t.data); fault != nil && fault.Error() != m.toleratedTLSFault.Load() {
+	if fault := next.check(ctx, t.data); fault != nil && fault.Error() != fmt.Sprint(tlsSettings(running).check(ctx, t.data)) {
 		return fault
 	}
 	return nil
