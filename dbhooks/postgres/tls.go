@@ -19,7 +19,11 @@ import (
 // That takes a connection, so it is done only after a change, and once an hour for the expiry.
 func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info) error {
 	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
-	inputs := fmt.Sprint(in.Started, in.Loaded, cluster.TLS, e.settings.RenewalError(), time.Now().Hour())
+	var sourceCA string
+	if cluster.Standby != nil {
+		sourceCA = cluster.Standby.CA
+	}
+	inputs := fmt.Sprint(in.Started, in.Loaded, cluster.TLS, sourceCA, e.settings.RenewalError(), time.Now().Hour())
 	if in.Receiver != nil {
 		inputs += fmt.Sprint(in.Receiver.PID, in.IsStreaming())
 	}
@@ -35,6 +39,9 @@ func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info
 		return err
 	}
 	status.Ends = certchain.FirstExpiry(chain, e.cfg.Extra[option.TLSCert], e.cfg.Extra[option.TLSCA])
+	if chain != nil {
+		status.Ends = certchain.Earlier(status.Ends, certchain.LastExpiry(sourceCA))
+	}
 	if host, _, _ := net.SplitHostPort(e.cfg.Address); chain != nil && cluster.TLS != nil {
 		status.Issuer = dbca.Issuer(chain[0], host, cluster.TLS.Trusted, time.Now())
 	}

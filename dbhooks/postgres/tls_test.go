@@ -46,9 +46,17 @@ func TestStandbyClusterVerifiesItsSource(t *testing.T) {
 	n.answers("select conninfo ~ 'verify-full' from pg_stat_wal_receiver", "t")
 
 	trust(stranger)
+	n.untilWithUpkeep("it warns while it still streams", warnsOf("may be unable to reconnect"))
 	if got := n.promotionBlockers(); !strings.Contains(got, "may still be accepting writes") {
 		t.Errorf("with a source that fails verification: got blockers %q", got)
 	}
+
+	expired, err := os.ReadFile(expiredCertificate(t))
+	succeed(t, err)
+	cluster := n.certify()
+	cluster.Standby = &dbhooks.StandbySource{CA: string(expired)}
+	n.setCluster(cluster)
+	n.untilWithUpkeep("it reports the CA's expiry", func(in model.Instance) bool { return in.TLS != nil && in.TLS.Ends.Unix() == 1 })
 }
 
 // In neither case do the replica's settings match the primary's certificate.
@@ -240,7 +248,7 @@ func TestExpiredCertificateDoesNotBlockARollback(t *testing.T) {
 	n, expired := newInstance(t, server(t), nil).bootstrap(), expiredCertificate(t)
 	old := model.Args{Parameters: map[string]string{"ssl": "on", "ssl_cert_file": expired, "ssl_key_file": expired}}
 	n.must(model.OpConfigure, old)
-	for _, args := range []model.Args{old, {}, old} {
+	for _, args := range []model.Args{old, {}, {Parameters: old.Parameters, Rollback: true}} {
 		if got := n.must(model.OpPreflight, args).Blockers; len(got) > 0 {
 			t.Errorf("%v: got the blockers %q", args.Parameters, got)
 		}

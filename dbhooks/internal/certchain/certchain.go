@@ -12,8 +12,12 @@ import (
 
 // Read returns the certificates in a PEM file, in order. It omits what it cannot read or parse:
 // the connections that need those certificates report that.
-func Read(path string) (all []*x509.Certificate) {
+func Read(path string) []*x509.Certificate {
 	raw, _ := os.ReadFile(path)
+	return parse(raw)
+}
+
+func parse(raw []byte) (all []*x509.Certificate) {
 	for block, rest := pem.Decode(raw); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
 			all = append(all, c)
@@ -59,6 +63,18 @@ func FirstExpiry(server []*x509.Certificate, clientFile, caFile string) time.Tim
 	}
 	roots := Read(caFile)
 	return Earlier(Expiry(server, roots...), Expiry(Read(clientFile), roots...))
+}
+
+// LastExpiry returns the time after which none of the CAs in a PEM text can verify anything, or
+// zero if there are none.
+func LastExpiry(authorities string) (last time.Time) {
+	all := parse([]byte(authorities))
+	for _, ca := range all {
+		if end := expiry(ca, all); end.After(last) {
+			last = end
+		}
+	}
+	return last
 }
 
 // Earlier returns the earlier of two expiry times, either of which may be zero for unknown.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"syscall"
 
 	"ferryman/dbhooks"
@@ -233,6 +234,12 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instanc
 			out.Warnings = append(out.Warnings, "the standby gets WAL only by streaming; check that "+
 				"backups.repository is the source cluster's, including its name, and is mounted on this host "+
 				"if it is a directory: "+why)
+		}
+		// An open connection outlives a new CA, password or access rule of the source.
+		if err := m.remote.progress.Load().refusal; err != nil {
+			out.Warnings = append(out.Warnings, "the standby is streaming, but may be unable to reconnect: "+
+				strings.Join(strings.Fields(err.Error()), " ")+"; check standby.sourceCA, the password, and the source's "+
+				"access rules and max_wal_senders")
 		}
 	case problem == "":
 		out.Healthy = true

@@ -52,6 +52,7 @@ type remoteProgress struct {
 	trouble          string // why the node can get no WAL, if it is not streaming
 	unstreamed       string // why it is not streaming, if it has sources
 	archiveProblem   string // why it cannot use the repository, if it has one
+	refusal          error  // of a running source server
 	gap              string // why the archive does not continue after at
 	at               wal.LSN
 	moved            time.Time // when at last changed
@@ -165,7 +166,7 @@ func (p remoteProgress) isStalled() bool { return p.at > 0 && time.Since(p.moved
 func (m *Manager) explainRemote(
 	remote dbhooks.StandbySource, own wal.Lineage, found remoteSurvey, progress *remoteProgress,
 ) {
-	progress.archiveProblem = found.archiveProblem
+	progress.archiveProblem, progress.refusal = found.archiveProblem, found.refusal
 	switch progress.unstreamed = ""; {
 	case found.address != "":
 		progress.unstreamed = "the standby is not streaming from " + found.address + "; if this lasts, " +
