@@ -57,6 +57,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	addProblem(n.heartbeat.Problem())
 	addProblem(n.configCheck.Latest())
 	addProblem(n.mountCheck.Latest())
+	addProblem(n.hooks.Problem(s))
 	// This comes last, because the planner's wait messages quote only a node's first problem.
 	if st.Certificate = n.certificate.Status(); st.Certificate != nil {
 		addProblem(st.Certificate.Problem)

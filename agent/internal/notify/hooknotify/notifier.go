@@ -87,6 +87,14 @@ func New(cfg Config) *Notifier {
 	return n
 }
 
+// Problem returns how the hooks conflict with the desired state in s, or "".
+func (n *Notifier) Problem(s model.State) string {
+	if n == nil || !n.cfg.CaughtUp() {
+		return ""
+	}
+	return hooks.DescribeUncertifiedAddress(n.cfg.Hooks, s.TLSPolicy())
+}
+
 // confirmed implements hooks.Config.Confirmed. It returns false during a pause or a failover.
 func (n *Notifier) confirmed() bool {
 	s, _ := n.cfg.Store.State()
