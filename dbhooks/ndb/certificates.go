@@ -78,17 +78,18 @@ func (s *service) checkCertificate(parameters map[string]string) error {
 }
 
 // tlsStatus returns the first expiry among the certificates that the node has loaded and would
-// load, and the agent's client certificate. It returns nil if there are none.
+// load, and the agent's client certificate. It returns nil if there is nothing to report.
 func (s *service) tlsStatus(v snapshot) *model.TLSStatus {
 	client := certchain.Expiry(certchain.Read(s.cfg.Extra[keyTLSCert]), certchain.Read(s.cfg.Extra[keyTLSCA])...)
 	end := certchain.Earlier(s.certificateExpiry(), client)
 	if v.running() {
 		end = certchain.Earlier(end, v.launch.CertificateExpiry)
 	}
-	if end.IsZero() {
+	unverified := s.role == RoleData && v.running() && !isOn(v.launch.Parameters, RoleData, "RequireTls")
+	if end.IsZero() && !unverified {
 		return nil
 	}
-	return &model.TLSStatus{Ends: end}
+	return &model.TLSStatus{Ends: end, Unverified: unverified}
 }
 
 func isOn(parameters map[string]string, role, name string) bool {

@@ -46,7 +46,7 @@ func TestRenewedCertificateCountsOnlyAfterARestart(t *testing.T) {
 	t.Setenv("HOME", c.cfg.Dir)
 	v, err := c.snapshot()
 	must(t, err)
-	if got := c.tlsStatus(v); got != nil {
+	if got := c.tlsStatus(v); got == nil || !got.Unverified || !got.Ends.IsZero() {
 		t.Errorf("without certificates: got %+v", got)
 	}
 	old := time.Now().Add(-time.Minute).Truncate(time.Second)

@@ -92,7 +92,7 @@ func TestRealTLS(t *testing.T) {
 	expired := t.TempDir()
 	writeCertificates(t, filepath.Join(expired, "ndb-tls"), time.Now().Add(-time.Minute))
 	for _, id := range []int{49, 1, sqlID} {
-		if got := c.status(id).TLS; got == nil || !got.Ends.Equal(end) {
+		if got := c.status(id).TLS; got == nil || !got.Ends.Equal(end) || got.Unverified {
 			t.Errorf("node %d: got %+v, want %v", id, got, end)
 		}
 		t.Setenv("HOME", expired)

@@ -138,6 +138,7 @@ func TestFindingsAboutTLS(t *testing.T) {
 	}{
 		{model.TLSPolicy{}, model.TLSStatus{Ends: later}, ""},
 		{model.TLSPolicy{}, model.TLSStatus{Ends: soon}, "valid only until 2027-01-30"},
+		{model.TLSPolicy{}, model.TLSStatus{Ends: now.AddDate(0, 0, -1)}, "expired on 2026-12-31"},
 		{model.TLSPolicy{}, model.TLSStatus{}, "offers no TLS"},
 		{model.TLSPolicy{}, model.TLSStatus{Ends: later, Unverified: true}, "does not verify"},
 		{model.TLSPolicy{Port: 6380}, model.TLSStatus{Ends: later, Unverified: true}, "replication to n2 uses plaintext"},
@@ -152,6 +153,16 @@ func TestFindingsAboutTLS(t *testing.T) {
 		if len(found) != min(1, len(tt.want)) || !strings.Contains(fmt.Sprint(found), tt.want) {
 			t.Errorf("%+v: got %+v", tt, found)
 		}
+	}
+}
+
+func TestPlaintextBetweenDataNodes(t *testing.T) {
+	r := cluster("a", "b", "c")
+	v := r.View.Nodes["n2"]
+	v.Status.Services = []model.ServiceStatus{{Instance: model.Instance{TLS: &model.TLSStatus{Unverified: true}}}}
+	r.View.Nodes["n2"], r.State.Topology = v, &model.Topology{}
+	if found := fmt.Sprint(Cluster(r)); !strings.Contains(found, "the data nodes on n2 do not require TLS") {
+		t.Errorf("got %s", found)
 	}
 }
 

@@ -21,12 +21,14 @@ func (r *reviewer) reviewTLS() {
 			engine = cmp.Or(engine, svc.Engine)
 		}
 	}
-	remedy, renew := "turn on database.tls.managed, as docs/"+engine+"/tls.md describes", "replace it, and reload the database"
+	remedy := "turn on database.tls.managed, or set each agent's database.tls_ca_file, as docs/" + engine + "/tls.md describes"
+	renew := "check the server's certificate and the agent's database.tls_cert_file and tls_ca_file, renew it, and reload the database"
 	switch {
 	case r.State.Topology != nil:
-		renew = "renew it, as docs/ndb/security.md describes"
+		remedy, renew = "set RequireTls, as docs/ndb/security.md describes", "renew it, as docs/ndb/security.md describes"
 	case r.State.Standby != nil:
 		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"
+		renew = "update standby.sourceCA, or " + renew
 	case r.doc.Database.TLS.Managed:
 		remedy, renew = "see `ferryman status`", "see `ferryman status`, or run `ferryman certs database-ca --rotate`"
 	}
@@ -40,15 +42,18 @@ func (r *reviewer) reviewTLS() {
 			case tls.Ends.IsZero():
 				plaintext = append(plaintext, m.Name)
 			case tls.Ends.Sub(r.Time) < certificateWarning:
-				r.add("tls", renew, "a server, client or CA certificate of %s on %s is valid only until %s",
-					serviceName(m, svc), m.Name, tls.Ends.Format(time.DateOnly))
+				r.add("tls", renew, "a server, client or CA certificate of %s on %s %s",
+					serviceName(m, svc), m.Name, describeExpiry(tls.Ends, r.Time))
 			}
 			if tls.Unverified {
 				unverified = append(unverified, m.Name)
 			}
 		}
 	}
-	if len(plaintext) > 0 {
+	if r.State.Topology != nil && len(unverified) > 0 {
+		r.add("tls", remedy, "the data nodes on %s do not require TLS, so rows may travel in plaintext",
+			strings.Join(slices.Compact(unverified), ", "))
+	} else if len(plaintext) > 0 {
 		r.add("tls", remedy, "the database on %s offers no TLS, so clients and replication use plaintext", strings.Join(plaintext, ", "))
 	} else if policy := r.doc.Database.TLS; len(unverified) > 0 && policy.Port != 0 {
 		r.add("tls", fmt.Sprintf("open port %d between the hosts, then run `ferryman switchover`", policy.Port),
@@ -65,6 +70,13 @@ func (r *reviewer) reviewTLS() {
 	if ca := r.State.DatabaseCA; ca != nil && r.doc.Database.TLS.Managed {
 		r.reviewCA(ca)
 	}
+}
+
+func describeExpiry(end, now time.Time) string {
+	if end.Before(now) {
+		return "expired on " + end.Format(time.DateOnly)
+	}
+	return "is valid only until " + end.Format(time.DateOnly)
 }
 
 func serviceName(m model.Member, svc model.ServiceStatus) string {
