@@ -201,10 +201,11 @@ func isInstalling(c *facts.Cluster) bool {
 	})
 }
 
-// failureAfterUpdate returns how an updated node of an open part has failed since, or "". One crash
-// can have any cause; a second one is blamed on the release.
+// failureAfterUpdate returns how an updated node has failed since, or "". One crash can have any
+// cause; a second one is blamed on the release. An agent that fails returns to its other version by
+// itself, so a rollback would otherwise restart it forever.
 func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
-	if r.Status != model.PartOpen {
+	if r.Status != model.PartOpen && r.Part != model.PartAgents {
 		return ""
 	}
 	for _, n := range r.Updated() {
@@ -212,7 +213,8 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			continue
 		}
 		if r.Part == model.PartAgents {
-			if !n.At(r.Part, r.To.Target) && upgrade.PutBack(n, r.To) {
+			retry := r.Status == model.PartReverting && len(c.Steps.Attempts(n.ID(), "", model.OpExit, r.FirstStep)) < 2
+			if !retry && !n.At(r.Part, r.Goal().Target) && upgrade.PutBack(n, r.Goal()) {
 				return agentRolledBack(n, n.View.Status.PutBack.Reason)
 			}
 			continue
