@@ -105,7 +105,8 @@ type TLSStatus struct {
 	Ends time.Time `json:"ends,omitzero"`
 	// Issuer is as in CertifiedNode.
 	Issuer string `json:"issuer,omitempty"`
-	// Unverified reports that a replica does not verify the certificate of its source.
+	// Unverified reports that a replica does not verify the certificate of its source, or that a
+	// data node does not require TLS.
 	Unverified bool `json:"unverified,omitempty"`
 }
 

@@ -39,7 +39,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 		f.skipsOldPrimary = f.canSkipOldPrimary()
 		f.askForPositions(p)
 	}
-	rival, reloading := f.election.ReloadingRival(f.verdict)
+	reloading := firstNode(c.Nodes, f.awaitsReload)
 	switch v := f.verdict; {
 	case !fenced && !c.AutomaticFailover() && f.By == "" && len(f.fences) == 0:
 		p.move(model.Transition{Kind: model.MoveBackFailover, Reason: "failover.mode was changed to manual"})
@@ -50,9 +50,9 @@ func runFailover(c *facts.Cluster, p *proposal) {
 	case f.awaitsAnswers():
 		p.wait("survey", "", "the failover is collecting the nodes' replication positions to find the "+
 			"most advanced replica")
-	case reloading && (f.By != "" || v.Outcome != election.Promote):
-		p.wait("survey", rival.ID(), "the failover is waiting for %s, which had later writes before it restarted, "+
-			"to load its data; to give them up, name another node with `ferryman failover NODE`", rival.Name())
+	case reloading != nil:
+		p.wait("survey", reloading.ID(), "the failover is waiting for %s, which had later writes before it restarted, "+
+			"to load its data; to give them up, name another node with `ferryman failover NODE`", reloading.Name())
 	case v.Outcome == election.Promote && f.lateAfterRestart() != nil:
 		late := f.lateAfterRestart()
 		p.wait("survey", late.ID(), "all databases have been down, so the failover is waiting up to %s for %s, "+

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/agent/plan/internal/steplog"
@@ -74,6 +75,8 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 	switch {
 	case last == nil:
 		return true
+	case f.awaitsReload(n): // it would replace its answer with a blocker
+		return false
 	case !last.Outcome.Done():
 		return !last.Open()
 	case c.Steps.LastClosed(n.ID(), f.Slot, model.OpFollow, last.ID) != nil: // see catchUp
@@ -119,6 +122,12 @@ func (f failover) awaitsAnswers() bool {
 	// The old primary may have restarted with less than it acknowledged.
 	return f.verdict.Outcome != election.Promote || f.verdict.Node == f.From ||
 		f.election.AwaitsPreferredNode(f.verdict.Node)
+}
+
+// awaitsReload reports whether n restarted after its answer, and is worth waiting for.
+func (f failover) awaitsReload(n upgrade.Node) bool {
+	return (f.By != "" || f.verdict.Outcome != election.Promote) && health.IsMakingProgress(f.c, n) &&
+		f.election.MayWinAfterReload(n, f.verdict.Node)
 }
 
 // restartPatience is how long a failover waits for the other nodes after all databases were down.

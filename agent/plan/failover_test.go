@@ -471,3 +471,27 @@ func TestCandidateCrashesAfterAnswering(t *testing.T) {
 		{"the second answer of a restarted node replaces the first", shrunk(asked(69)).says("n3", "h", 6), "primary n2 epoch 4", ""},
 	})
 }
+
+func TestCandidateRestartsAfterItsAnswer(t *testing.T) {
+	t.Parallel()
+	reloading := func(name string, moved time.Duration) *sit {
+		x := watched(3).stopped("n1")
+		if name != "n1" {
+			x.silent("n1", time.Minute)
+		}
+		x = fencedNow(x.failing(func(f *model.Failover) { f.By, f.Cause = "an operator", model.CauseLeaseExpired }))
+		x.says("n2", "h", 100).says("n3", "h", 100).says(name, "h", 200)
+		x.s.Ledger[len(x.s.Ledger)-1].Outcome.Ended = t0.Add(-time.Minute)
+		return x.service(name, func(s *model.ServiceStatus) {
+			s.Unit.Active, s.Instance = true, instance{Running: true, Initialised: true, Work: &model.Work{What: "loading"}}
+		}).view(name, func(v *model.NodeView) { v.Moved = t0.Add(-moved) })
+	}
+	named := reloading("n2", 0)
+	named.s.Failover.To = "n3"
+	try(t, []row{
+		{"a loading replica is awaited, and keeps its answer", reloading("n2", 0), "", "survey"},
+		{"so is the old primary", reloading("n1", 0), "", "survey"},
+		{"a stalled one is passed over", reloading("n2", time.Minute), "primary n3 epoch 4; preflight n2 alone", ""},
+		{"a named node does not wait", named, "primary n3 epoch 4; preflight n2 alone", ""},
+	})
+}

@@ -318,6 +318,6 @@ func describe(t model.Target) string {
 }
 
 func agentRolledBack(n upgrade.Node, why string) string {
-	return fmt.Sprintf("the agent on %s was rolled back to the previous version: %s; "+
-		"see `journalctl -u ferryman` on that host", n.Name(), why)
+	return fmt.Sprintf("the agent on %s was rolled back to the previous version: %s; it now runs %s; "+
+		"see `journalctl -u ferryman` on that host", n.Name(), why, describe(n.View.Status.Agent))
 }

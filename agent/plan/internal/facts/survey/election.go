@@ -63,10 +63,15 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 	}
 	v := election.Decide(evidence, policy)
 	// Another attempt with the old primary is better than waiting for consent to lose its writes.
-	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && e.retryIsDue() {
+	failed := c.Steps.PromotionFailures(e.f.From)
+	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && len(failed) > 0 {
 		policy.Named = e.f.From
-		if again := election.Decide(evidence, policy); again.Outcome == election.Promote {
+		switch again, pause := election.Decide(evidence, policy), facts.Backoff(len(failed)-1); {
+		case again.Outcome != election.Promote:
+		case pause == 0 || c.Elapsed(failed.Last().Outcome.Ended) >= pause:
 			return again
+		default:
+			v.Reason = fmt.Sprintf("its own promotion has failed %d times and will be retried within %s; %s", len(failed), pause, v.Reason)
 		}
 	}
 	const unsynchronized = "the primary's latest commits may not have been synchronous although durability is required"
@@ -81,12 +86,6 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 		v.Outcome, v.Reason = election.NeedsConsent, "the last position of "+c.PrimaryName()+" is unknown, and "+unsynchronized
 	}
 	return v
-}
-
-// retryIsDue reports whether the old primary's last promotion failed long enough ago to try again.
-func (e Election) retryIsDue() bool {
-	failed := e.c.Steps.PromotionFailures(e.f.From)
-	return len(failed) == 1 || len(failed) > 1 && e.c.Elapsed(failed.Last().Outcome.Ended) >= facts.Backoff(len(failed))
 }
 
 // contender returns n, whose answer is h, as a node of the election.
@@ -183,24 +182,23 @@ func (e Election) promotedByHand(h model.Held) string {
 		e.c.Name(h.Node), model.HistoryText(h.History))
 }
 
-// isReloading reports whether n has restarted since its answer h, and has no position yet.
+// isReloading reports whether n is loading its data again since its answer h, which is then only an
+// upper limit. An engine with TellsDown answers from its disk, so a restart changes nothing.
 func (e Election) isReloading(n upgrade.Node, h model.Held) bool {
-	in := e.c.ServiceOn(n).Instance
-	return h.History != "" && n.View.Reachable && in.Running && facts.IsLoading(in)
+	svc := e.c.ServiceOn(n)
+	return h.History != "" && len(h.Blockers) == 0 && !svc.Traits.TellsDown &&
+		n.View.Reachable && svc.Instance.Running && facts.IsLoading(svc.Instance)
 }
 
-// ReloadingRival returns a node that might beat the winner of v once it has loaded its data again.
-// There is none if an operator has named the candidate.
-func (e Election) ReloadingRival(v election.Verdict) (upgrade.Node, bool) {
-	for _, h := range e.Answers {
-		n, _ := e.c.Node(h.Node)
-		avoided := e.f.Cause != "" && h.Node == e.f.From
-		if e.f.To == "" && !avoided && e.isReloading(n, h) && len(h.Blockers) == 0 && n.Settings.Promotable() &&
-			(h.Node == v.Node || e.MayBeAheadOf(v.Node, answered(h))) {
-			return n, true
-		}
+// MayWinAfterReload reports whether n might beat best once it has loaded its data again.
+func (e Election) MayWinAfterReload(n upgrade.Node, best model.NodeID) bool {
+	avoided := e.f.Cause == model.CauseForced || e.f.Cause == model.CauseIsolated
+	if e.f.To != "" && e.f.To != n.ID() || n.Primary && avoided || !n.Primary && !n.Settings.Promotable() {
+		return false
 	}
-	return upgrade.Node{}, false
+	return slices.ContainsFunc(e.Answers, func(h model.Held) bool {
+		return h.Node == n.ID() && e.isReloading(n, h) && (h.Node == best || e.MayBeAheadOf(best, answered(h)))
+	})
 }
 
 // regressedSinceAnswer returns an objection if n crashed after answering and may have lost data, or

@@ -92,7 +92,7 @@ waits:
   stray-primary: A node other than the primary accepts writes and is being fenced.
   supersede: A newer generation was accepted and will begin after the current node update.
   superseded: After `ferryman resume --authoritative` or a restore, a node will be re-cloned once the primary accepts writes.
-  survey: A failover is collecting the positions of the replicas.
+  survey: A failover is collecting the positions of the replicas, or waiting for a restarted node that may have later writes.
   swap: A dead node cannot be removed yet, for example because its replacement is catching up.
   switchover: A switchover must finish first.
   switchover-candidate: No replica is ready to become the primary in a switchover.
