@@ -224,6 +224,20 @@ func TestParametersThatBreakTheHandshakeAreRejected(t *testing.T) {
 	}
 }
 
+func TestPreflightRefusesTheCurvesThatBreakTheHandshake(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	n.certify()
+	for _, curve := range []string{"secp384r1", "secp256k1", "secp521r1", "brainpoolP256r1", "prime256v1"} {
+		args := model.Args{Parameters: map[string]string{"ssl_ecdh_curve": curve}}
+		blockers := n.must(model.OpPreflight, args).Blockers
+		n.must(model.OpConfigure, args)
+		if _, err := n.try(model.OpVerify, args); (err == nil) != (len(blockers) == 0) {
+			t.Errorf("%s: got the blockers %q, and then %v", curve, blockers, err)
+		}
+	}
+}
+
 func TestNoCertificateIsIssuedThatTheCiphersExclude(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil).bootstrap()

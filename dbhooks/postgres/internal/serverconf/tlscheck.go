@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -52,6 +53,9 @@ func (m *Manager) CheckTLSChange(ctx context.Context, t *Trial, c *session.Clien
 	if args.Rollback {
 		return nil
 	}
+	if err := checkCurves(parameters); err != nil && m.dialer.ManagedTLS() != nil && checkCurves(current) == nil {
+		return err
+	}
 	running, err := c.Settings(ctx, tlsSettingNames)
 	if err != nil {
 		return err
@@ -90,6 +94,19 @@ func (s tlsSettings) check(ctx context.Context, data string) error {
 			"replace it, or correct this host's clock", path, chain[0].NotBefore.Format(time.RFC3339), end.Format(time.RFC3339))
 	}
 	return s.checkCiphers(ctx, chain[0].PublicKeyAlgorithm)
+}
+
+// commonCurve matches OpenSSL's names for the curves that both it and Go offer by default.
+var commonCurve = regexp.MustCompile(`(?i)prime256v1|secp(256|384|521)r1|P-(256|384|521)|X25519|DEFAULT`)
+
+// checkCurves fails if the parameters allow only curves with which CheckHandshake would fail.
+func checkCurves(parameters map[string]string) error {
+	for name, value := range parameters {
+		if (strings.EqualFold(name, "ssl_ecdh_curve") || strings.EqualFold(name, "ssl_groups")) && !commonCurve.MatchString(value) {
+			return fmt.Errorf("%s: the agents and most clients cannot connect with %q; use prime256v1, secp384r1 or secp521r1", name, value)
+		}
+	}
+	return nil
 }
 
 var errNoCipher = errors.New("ssl_ciphers has no cipher")
