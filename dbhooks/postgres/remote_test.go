@@ -199,3 +199,28 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 		return in.Fenced && in.Role == model.RoleReplica
 	})
 }
+
+func TestStandbyClusterKeepsItsStreamIfThePrimaryWouldRefuseIt(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	n := newInstance(t, server(t), nil)
+	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{replica.cfg.Address}}})
+	n.start()
+	n.copyRemote(false)
+	n.untilWithUpkeep("it streams", func(in model.Instance) bool { return in.Streaming })
+	admit := func(databases string) {
+		succeed(t, os.WriteFile(primary.inData("pg_hba.conf"), []byte("host "+databases+" all 127.0.0.0/8 scram-sha-256\n"), 0o600))
+		primary.ask("select pg_reload_conf()")
+	}
+	admit("all")
+	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{primary.cfg.Address, replica.cfg.Address}}})
+	n.untilWithUpkeep("it warns", warnsOf("no pg_hba.conf entry for replication"))
+	primary.ask("create table later ()")
+	n.untilWithUpkeep("it still gets WAL", func(in model.Instance) bool {
+		return in.Following == replica.cfg.Address && n.ask("select to_regclass('later') is null") == "f"
+	})
+	admit("all,replication")
+	n.untilWithUpkeep("it moves to the primary", func(in model.Instance) bool {
+		return in.Streaming && in.Following == primary.cfg.Address && !warnsOf("reconnect")(in)
+	})
+}

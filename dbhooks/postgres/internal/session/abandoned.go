@@ -20,6 +20,7 @@ type Endpoint struct {
 	Addr, Database string
 	// Ordinary asks for a client backend instead of a WAL sender. A smart shutdown waits for it.
 	Ordinary bool
+	physical bool // connect as a WAL receiver does
 }
 
 // loginConn keeps pgconn from closing the socket of a failed login.

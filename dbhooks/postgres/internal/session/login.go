@@ -189,6 +189,8 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 	cfg.User, cfg.Password, cfg.Database = role, password, to.Database
 	if to.Ordinary {
 		delete(cfg.RuntimeParams, "replication")
+	} else if to.physical {
+		cfg.RuntimeParams = map[string]string{"application_name": ApplicationName, "replication": "true"}
 	}
 	var last *loginConn
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -47,6 +47,20 @@ func (d *Dialer) openSource(ctx context.Context, from, query string) (*Source, e
 	return s, nil
 }
 
+// StreamingRefusal returns the error with which the access rules of the server at addr refuse a WAL
+// receiver, or nil if that is not certain. They match the agent's sessions by other lines.
+func (d *Dialer) StreamingRefusal(ctx context.Context, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	c, err := d.Connect(ctx, Endpoint{Addr: addr, physical: true}, d.User(), d.password())
+	if err == nil {
+		c.Close()
+	} else if HasCode(err, NotAuthorized) {
+		return fmt.Errorf("source server %s: %w", addr, ServerError(err))
+	}
+	return nil
+}
+
 // CheckStandbyName returns an error if commits on the source wait for standbys, but a standby of
 // this name would not count as one.
 func (s *Source) CheckStandbyName(name string) error {

@@ -119,7 +119,7 @@ func (s *remoteSurvey) chooseServer(all []remoteServer, own wal.Lineage) {
 		case server.upgraded, session.IsStartingOrStopping(server.err):
 			s.running = server.address
 		case session.ServerError(server.err) != nil, session.IsUnverifiable(server.err):
-			s.running, s.refusal = server.address, server.err
+			s.running, s.refusal = server.address, fmt.Errorf("source server %s: %w", server.address, server.err)
 		}
 		s.problems = append(s.problems, server.err.Error())
 	}

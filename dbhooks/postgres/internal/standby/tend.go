@@ -110,6 +110,11 @@ func (m *Manager) Tend(ctx context.Context, st datadir.State, data string) error
 	progress.surveyed, progress.settled = time.Now(), found.address != "" && found.address == found.primary
 	diverged := m.describeDivergence(ctx, *cluster.Standby, own, found, &progress)
 	m.explainRemote(*cluster.Standby, own, found, &progress)
+	if found.address != "" && in.StreamsFrom(st.RemoteAddress) && slices.Contains(cluster.Standby.Addresses, st.RemoteAddress) {
+		if err := m.dialer.StreamingRefusal(ctx, found.address); err != nil { // keep the stream that works
+			progress.refusal, found.address = err, st.RemoteAddress
+		}
+	}
 
 	if !m.data.Operations.TryLock() { // an operation may be replacing the data
 		return nil
