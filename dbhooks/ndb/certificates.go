@@ -1,6 +1,8 @@
 package ndb
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,10 +14,10 @@ import (
 	"ferryman/model"
 )
 
-// certificateNames are the files in which NDB's nodes look for their certificates, by role. Each
-// falls back to ndb-node-cert.
+// certificateNames are the prefixes of the files in which NDB's nodes look for their certificates
+// and keys, by role. Each falls back to ndb-node-.
 var certificateNames = map[string]string{
-	RoleManagement: "ndb-mgm-server-cert", RoleData: "ndb-data-node-cert", RoleSQL: "ndb-api-cert",
+	RoleManagement: "ndb-mgm-server-", RoleData: "ndb-data-node-", RoleSQL: "ndb-api-",
 }
 
 // checkTLS fails if the parameters begin to require TLS, and this service or its agent could not
@@ -49,9 +51,11 @@ func (s *service) needsCertificateFile(parameters map[string]string, on func(rol
 }
 
 // certificateFile returns the node's certificate in the default search path. It may not exist.
-func (s *service) certificateFile() string {
+func (s *service) certificateFile() string { return s.tlsFile("cert") }
+
+func (s *service) tlsFile(suffix string) string {
 	dir := filepath.Join(os.Getenv("HOME"), "ndb-tls")
-	own, common := filepath.Join(dir, certificateNames[s.role]), filepath.Join(dir, "ndb-node-cert")
+	own, common := filepath.Join(dir, certificateNames[s.role]+suffix), filepath.Join(dir, "ndb-node-"+suffix)
 	if !exists(own) && exists(common) {
 		return common
 	}
@@ -64,8 +68,8 @@ func (s *service) certificateExpiry() time.Time {
 	return certchain.Expiry(certchain.Read(s.certificateFile()))
 }
 
-// checkCertificate fails if the node needs a certificate, and its file has expired. A running node
-// keeps its connections, but could not make new ones after a restart.
+// checkCertificate fails if the node needs a certificate, and its files are unusable. A running
+// node keeps its connections, but could not make new ones after a restart.
 func (s *service) checkCertificate(parameters map[string]string) error {
 	if !s.needsCertificateFile(parameters, func(role, name string) bool { return isOn(parameters, role, name) }) {
 		return nil
@@ -73,6 +77,19 @@ func (s *service) checkCertificate(parameters map[string]string) error {
 	if end := s.certificateExpiry(); !end.IsZero() && time.Now().After(end) {
 		return fmt.Errorf("the certificate %s, or its CA, expired on %s; before you renew it, see docs/ndb/security.md",
 			s.certificateFile(), end.Format(time.DateOnly))
+	}
+	return checkKeyPair(s.certificateFile(), s.tlsFile("private-key"))
+}
+
+// checkKeyPair fails if a certificate exists, and the node, which runs as the agent's user,
+// certainly could not use it. NDB accepts some keys that Go cannot parse.
+func checkKeyPair(certificate, key string) error {
+	_, err := tls.LoadX509KeyPair(certificate, key)
+	switch {
+	case errors.Is(err, os.ErrPermission), errors.Is(err, os.ErrNotExist) && exists(certificate):
+		return fmt.Errorf("TLS is required, but a file is unreadable (%w); restore it, with the database's user as its owner", err)
+	case err != nil && strings.Contains(err.Error(), "does not match public key"): // crypto/tls has no type for it
+		return fmt.Errorf("the key %s does not belong to %s; install both files together", key, certificate)
 	}
 	return nil
 }

@@ -32,6 +32,7 @@ func TestCheckTLS(t *testing.T) {
 			t.Setenv("HOME", c.cfg.Dir)
 			if tt.file != "" {
 				c.create("ndb-tls/"+tt.file, "")
+				c.create("ndb-tls/ndb-node-private-key", "")
 			}
 			v, err := c.snapshot()
 			must(t, err)
@@ -71,4 +72,20 @@ func TestRenewedCertificateCountsOnlyAfterARestart(t *testing.T) {
 
 	c.cfg.Extra[keyTLSCert] = c.path("retired/ndb-api-cert")
 	expect(old, "")
+}
+
+func TestNodeWithoutItsKeyCouldNotStartAgain(t *testing.T) {
+	c := newFakeCluster(t, productNDB, 1)
+	t.Setenv("HOME", c.cfg.Dir)
+	writeCertificates(t, c.path("ndb-tls"), time.Now().AddDate(1, 0, 0))
+	for _, tt := range []struct{ from, to, want string }{
+		{"ndb-data-node-private-key", "ndb-node-private-key", ""},
+		{"ndb-node-private-key", "elsewhere", "no such file"},
+		{"ndb-api-private-key", "ndb-data-node-private-key", "does not belong to"},
+		{"elsewhere", "ndb-data-node-private-key", ""},
+	} {
+		must(t, os.Rename(c.path("ndb-tls/"+tt.from), c.path("ndb-tls/"+tt.to)))
+		expectError(t, c.checkCertificate(params{"data/RequireTls": "true"}), tt.want)
+		must(t, c.checkCertificate(nil))
+	}
 }
