@@ -34,6 +34,10 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		transferLeadership(c, p, n)
 	case why != "":
 		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why)
+	case !gone && !n.View.Reachable && depart == nil && (len(active) > 0 || n.Suffrage != model.Voter):
+		// A step would run when the node returns, before its status could show that it is needed.
+		p.wait("unreachable", n.ID(), "%s will leave once it responds, or has been unreachable for %s",
+			n.Name(), c.View.Limits.DeadAfter)
 	case !gone && len(active) > 0:
 		stopForLeave(c, p, n, firstToStop(c, active))
 	case needed != "" && !n.Member.Lost && depart == nil:
@@ -137,7 +141,7 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch to, why, ok := successor.BestLossless(c, c.State.Desired(model.PartDatabase).Target); {
 	case health.RoleChange(c) != "":
-	case health.PrimaryHealthy(c) && c.Steps.FencesInEpoch(0) >= facts.MaxAttempts: // each interrupts writes
+	case health.PrimaryHealthy(c) && c.Steps.AbortedSwitchovers(0) >= facts.MaxAttempts: // each interrupts writes
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave, because %d switchovers were aborted; "+
 			"fix the cause that `ferryman events` shows, then run `ferryman switchover`", n.Name(), facts.MaxAttempts)
 	case ok:

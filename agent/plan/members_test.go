@@ -78,7 +78,7 @@ func TestMemberAdmissionMaintenanceAndRemoval(t *testing.T) {
 			{"the member is forgotten after its removal from Raft", outside(leaver("n4").stopped("n4").did(model.OpDepart, "n4", nil), "n4"), "forget n4", ""},
 			{"a dead node is removed without a stop", nonvoter(leaver("n3"), "n3").silent("n3", time.Hour), "remove n3", "busy"},
 			{"a node that was never admitted is forgotten immediately", outside(leaver("n4"), "n4"), "forget n4", ""},
-			{"a briefly unreachable node is still stopped first", leaver("n4").silent("n4", time.Second), "stop n4", ""},
+			{"a briefly unreachable node is neither stopped nor removed", leaver("n4").silent("n4", time.Second), "", "unreachable"},
 			{"a leaving primary switches over first", leaver("n1"), "begin-switchover n2; vote n4", ""},
 			{"a leaving primary is not fenced for a fourth switchover", func() *sit {
 				x := leaver("n1")

@@ -55,7 +55,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 	if !leadsToStop(next) && (next.Op != model.OpConfigure || c.HasRoles() || u.onlyReloadsAccess()) {
 		return nil
 	}
-	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
+	halts := c.Steps.AbortedSwitchovers(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
 	if _, why, ok := successor.Best(c, u.Goal.Target); next.Switchover && !ok && !halts && health.RoleChange(c) == "" {
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
 			"and no replica is ready: %s; repair a replica or add a node", n.Name(), why)

@@ -177,7 +177,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		failPart(c, p, r, agentRolledBack(n, next.Failed))
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
-	case next.Switchover && health.RoleChange(c) == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
+	case next.Switchover && health.RoleChange(c) == "" && c.Steps.AbortedSwitchovers(r.FirstStep) >= facts.MaxAttempts:
 		movePart(p, r, model.PartHalted, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
 			n.Name(), facts.MaxAttempts))
 	case next.Switchover:

@@ -52,7 +52,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 				return s.Name() + " needs a replacement: " + why
 			}
 		}
-		if s.Node == n.ID() && s.IsStopped() && topology.MayHaveOnlyCopy(c, s) {
+		if s.Node == n.ID() && !s.Healthy() && topology.MayHaveOnlyCopy(c, s) {
 			return s.Name() + " may have the only copy of the data of node group " + s.Group
 		}
 	}

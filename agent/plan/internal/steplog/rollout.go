@@ -68,11 +68,9 @@ func (l Log) OneWayWriter(node model.NodeID, service string) string {
 	return writer
 }
 
-// FencesInEpoch counts the fences of the current primary whose ID is at least since.
-func (l Log) FencesInEpoch(since uint64) int {
-	primary := l.state.Primary
-	fences := l.Attempts(primary.Node, primary.Slot, model.OpFence, since)
-	return len(slices.DeleteFunc(fences, func(st model.Step) bool { return st.Args.Epoch != primary.Epoch }))
+// AbortedSwitchovers counts the AbortedFences whose ID is at least since.
+func (l Log) AbortedSwitchovers(since uint64) int {
+	return len(slices.DeleteFunc(l.AbortedFences(time.Time{}), func(st model.Step) bool { return st.ID < since }))
 }
 
 // LastFailure returns why the newest closed step on node failed, or "" if it succeeded.
