@@ -120,8 +120,8 @@ type Args struct {
 	// DryRun marks a preflight that no operation follows, so the engine must prepare nothing. The
 	// node's agent sets it.
 	DryRun bool `json:"-"`
-	// Rollback marks a preflight during a rollback, which returns to what the server had before. The
-	// node's agent sets it.
+	// Rollback marks a preflight during a rollback, which returns to what the server had before.
+	// The node's agent sets it.
 	Rollback bool `json:"-"`
 	// Keep is how many versions a stage leaves installed.
 	Keep int `json:"keep,omitempty"`

@@ -99,6 +99,8 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	case replication.IsConnected(c, n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
 			"replicating from the primary; restart the agent on that host", n.Name(), away)
+	case whyDeadCopiesMatter(c) != "": // the request for a replacement destroys the host
+		return keepDeadNode(n, whyDeadCopiesMatter(c))
 	}
 	return nil
 }
@@ -106,8 +108,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 // removeDeadNode removes a dead node whose replacement has joined.
 func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upgrade.Node) {
 	if why := whyDeadNodeStays(c, dead, live); why != "" {
-		p.wait("swap", dead.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, or "+
-			"bring the node back", dead.Name(), why)
+		p.add(keepDeadNode(dead, why))
 		return
 	}
 	p.move(model.Transition{
@@ -117,7 +118,16 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 	})
 }
 
-func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
+func keepDeadNode(n upgrade.Node, why string) *model.Wait {
+	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, or "+
+		"bring the node back", n.Name(), why)
+}
+
+// whyDeadCopiesMatter returns why a dead replica may have writes that the primary lacks, or "".
+func whyDeadCopiesMatter(c *facts.Cluster) string {
+	if why := replication.WhyAllCopiesNeeded(c); why != "" {
+		return why
+	}
 	// A primary that keeps crashing may need a rollout, which may need the dead node to be gone.
 	primary := c.PrimaryService()
 	restarts, _ := health.CrashLoop(c, c.State.Primary.Node, primary)
@@ -127,15 +137,18 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
 			return positions.IsAhead(c, c.ServiceOn(n).Instance, primary.Instance)
 		}))
-	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
-	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
-	allNeeded, needed := replication.WhyAllCopiesNeeded(c), replication.WhyCopyNeeded(c, dead)
-	switch ungrouped := topology.UnknownGroup(c, dead, live); {
-	case allNeeded != "":
-		return allNeeded
-	case c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind):
+	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind) {
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes and may have less data than the unreachable node"
+	}
+	return ""
+}
+
+func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
+	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
+	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
+	needed := replication.WhyCopyNeeded(c, dead)
+	switch ungrouped := topology.UnknownGroup(c, dead, live); {
 	case lost != nil:
 		return "node " + lost.Name() + " must be removed first"
 	case needed != "":

@@ -182,11 +182,11 @@ func TestDeadNodeIsReplacedBeforeItIsRemoved(t *testing.T) {
 		}(), "", "no-primary"},
 		{"a node whose database still streams is not replaced",
 			dead().instance("n1", func(in *instance) { in.Replicas = []string{"n2:5000", "n3:5000"} }), "", "agent-lost"},
-		{"an unreachable primary's list of replicas does not protect a dead node", func() *sit {
+		{"nor while the primary is briefly unreachable", func() *sit {
 			x := calm(5).silent("n3", time.Hour).silent("n1", time.Second).instance("n1", func(in *instance) { in.Replicas = []string{"n3:5000"} })
 			x.v.Self = "n2"
 			return x
-		}(), "demote n3; request-hosts 5 remove [] lost [n3]", "primary-lost"},
+		}(), "demote n3", "swap"},
 		{"without an API server a dead node is reported to the operator", noServer(dead()), "", "dead"},
 		{"without a provisioner a dead node is reported to the operator", withoutProvisioner(dead(), time.Minute), "", "dead"},
 		{"a dead witness is reported to the operator and not replaced", calm(3).document(nodes(2)).member("n3", func(m *model.Member) { m.Witness, m.Services = true, nil }).silent("n3", time.Hour), "", "dead"},

@@ -125,7 +125,12 @@ func whyNoShutdown(c *facts.Cluster) string {
 		return "the database has not been created yet"
 	case s.Primary.Epoch > 0 && s.Standby == nil && !primary.View.Reachable:
 		return "the primary " + primary.Name() + " is unreachable" + primary.Remedy()
-	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.Status.Instance.Running }):
+	case slices.ContainsFunc(c.Nodes, facts.AwaitsObservation):
+		return "the agent on " + firstNode(c.Nodes, facts.AwaitsObservation).Name() + " has not observed its database yet"
+	case c.PrimaryService().Up() && !c.PrimaryService().Instance.Running:
+		return "the primary " + primary.Name() + " does not respond, so nothing can tell whether a stop would lose data; " +
+			"repair it, or stop its unit by hand"
+	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.IsRunning() }):
 		return "no SQL node is running, so nothing can tell whether a stop would lose tables; repair one"
 	case c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Rule == model.RulePrimary || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute

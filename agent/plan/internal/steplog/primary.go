@@ -235,7 +235,7 @@ func (l Log) LastPromotion() *model.Step {
 // LastPromotionFailed reports whether the last attempt to promote node failed or timed out.
 func (l Log) LastPromotionFailed(node model.NodeID) bool { return len(l.PromotionFailures(node)) > 0 }
 
-// PromotionFailures returns node's promotions that failed or timed out since the last one succeeded.
+// PromotionFailures returns node's promotions that failed or timed out since its last success.
 func (l Log) PromotionFailures(node model.NodeID) (failed Attempts) {
 	for _, st := range l.Attempts(node, l.state.Primary.Slot, model.OpPromote, 0) {
 		if st.Outcome.Done() {

@@ -73,11 +73,13 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 		return n.ID() == c.State.Founder
 	}
 	own := StandbyInstance(n)
-	replaying := n.View.Reachable && own.Work != nil && own.History == "" // its position is unknown
+	policy := c.State.StandbyPolicy()
+	// A node has no position while it replays. Without sources, the archive has all that it has.
+	unknown := n.View.Reachable && own.Work != nil && own.History == "" || !n.View.Known && policy != nil && len(policy.Sources) > 0
 	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
 		in := StandbyInstance(o)
 		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())
-		return o.ID() != n.ID() && o.View.Reachable && usable && (in.Streaming || !replaying && in.Position >= own.Position)
+		return o.ID() != n.ID() && o.View.Reachable && usable && (in.Streaming || !unknown && in.Position >= own.Position)
 	})
 }
 
