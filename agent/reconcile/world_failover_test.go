@@ -202,7 +202,7 @@ func (w *world) checkFailoverLoss(before model.State) {
 		return
 	}
 	svc := w.judged
-	if svc.Instance.History != p.History {
+	if svc.Instance.History != p.History || p.History == "" {
 		w.counts["failovers without a known lag"]++
 		return
 	}
