@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -67,7 +68,9 @@ func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
 		m, member := c.State.Member(name)
 		return member && !m.Lost
 	})
-	if hosts.Known && !hosts.Minimal && len(hosts.Names) > want && len(surplus) > 0 && whyNoProvisioning(c) == "" {
+	// After `ferryman recover`, a former member may have the best copy of the data.
+	needed := whyDeadCopiesMatter(c) != "" || c.State.Topology != nil && c.State.Topology.Created && !topology.DatabaseUp(c)
+	if hosts.Known && !hosts.Minimal && len(hosts.Names) > want && len(surplus) > 0 && whyNoProvisioning(c) == "" && !needed {
 		requestHosts(c, p, model.Args{Total: want, Remove: surplus})
 	} else if c.State.HostRequest != nil && !c.Steps.IsRunning(model.OpRequestHosts) {
 		p.move(model.Transition{Kind: model.MoveForgetRequest})
@@ -82,13 +85,6 @@ func pendingHostRequest(c *facts.Cluster) *model.HostRequest {
 		}
 	}
 	return nil
-}
-
-// isReportedLost reports whether the API server was recently told that n's host is lost. The server
-// destroys such a host in the background, even if it has come back since.
-func isReportedLost(c *facts.Cluster, n upgrade.Node) bool {
-	since := c.Now.Add(-c.View.Limits.ProvisionTimeout.Std())
-	return !c.View.Hosts.Minimal && c.Steps.ReportedLostAfter(n.Name(), since)
 }
 
 func describeRequest(c *facts.Cluster, r *model.HostRequest) string {

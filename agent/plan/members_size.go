@@ -137,7 +137,11 @@ func whyDeadCopiesMatter(c *facts.Cluster) string {
 		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
 			return positions.IsAhead(c, c.ServiceOn(n).Instance, primary.Instance)
 		}))
-	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind) {
+	hasOtherCopy := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+		in := c.ServiceOn(n).Instance
+		return !n.Primary && n.View.Reachable && in.Initialised && !in.Diverged && !facts.AwaitsObservation(n)
+	})
+	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind || !hasOtherCopy) {
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes and may have less data than the unreachable node"
 	}

@@ -29,7 +29,7 @@ func countSeats(c *facts.Cluster) (s seats) {
 		case n.Suffrage == model.Voter || demotedForRestart:
 			s.voters = append(s.voters, n)
 		case n.Suffrage == model.Nonvoter && n.Member.Want == model.WantActive &&
-			n.View.CaughtUp && n.View.Reachable && !n.Carried && !isReportedLost(c, n):
+			n.View.CaughtUp && n.View.Reachable && !n.Carried && !c.IsReportedLost(n.ID()):
 			s.candidates = append(s.candidates, n)
 		}
 	}

@@ -185,7 +185,8 @@ func (r restore) workers() []backupWorker {
 	workers := slices.DeleteFunc(backupWorkers(r.c), func(w backupWorker) bool {
 		goal := targetOf(r.c, w.Node, w.Service)
 		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.IsClaimed(w.ID(), operation.Database) && (!r.Bootstrap || w.Service.Up())
-		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
+		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned ||
+			r.Pinned == "" && r.c.IsReportedLost(w.ID())
 	})
 	// The chosen node becomes the primary, so order the replicas by failover priority.
 	slices.SortStableFunc(workers, func(a, b backupWorker) int {

@@ -46,3 +46,24 @@ func TestMissingReportAllowsNoDataLoss(t *testing.T) {
 		{"unless all its WAL is from the archive", unknown(), "request-hosts 3 remove [] lost [n3]", ""},
 	})
 }
+
+func TestNoHostIsDestroyedWithNeededData(t *testing.T) {
+	t.Parallel()
+	surplus := calm(3).silent("n1", time.Second).lead("n2")
+	surplus.v.Hosts.Names = append(surplus.v.Hosts.Names, "n9")
+	crashing := calm(3).document(nodes(2)).member("n2", func(m *model.Member) { m.Witness, m.Services = true, nil }).
+		silent("n3", time.Hour).stopped("n1").service("n1", func(s *model.ServiceStatus) { s.Unit.Result, s.Instance.Initialised = "exit-code", true })
+	for _, age := range []time.Duration{5 * time.Minute, 4 * time.Minute, time.Second} {
+		crashing.did(model.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.Ended = model.RuleRepair, t0.Add(-age) })
+	}
+	reported := func(x *sit, blockers ...string) *sit {
+		return x.member("n1", func(m *model.Member) { m.Want = model.WantLeaving }).document(nodes(2)).lead("n3").
+			failed(model.OpRequestHosts, "n3", func(st *step) { st.Args.Lost, st.Outcome.Result.Blockers = []string{"n2"}, blockers })
+	}
+	try(t, []row{
+		{"no former member is released while the primary is lost", surplus, "", "primary-lost"},
+		{"the only replica of a primary that keeps crashing is kept", crashing, "", "swap"},
+		{"a host that may be about to be destroyed is not promoted", reported(calm(3)), "begin-switchover n3", ""},
+		{"unless the request was refused", reported(calm(3), "no provisioner"), "begin-switchover n2", ""},
+	})
+}

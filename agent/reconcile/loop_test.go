@@ -459,20 +459,22 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 		err       error
 		asked     int
 		done      bool
+		lost      []string
 	}{
-		{"answered", false, false, nil, 1, true},
-		{"a request that timed out is not repeated", false, false, errors.New("timed out"), 1, false},
-		{"an undelivered request fails with a blocker", true, false, reconcile.Unheard{Err: errors.New("connection refused")}, 1, false},
-		{"the server has no provisioner", false, false, fmt.Errorf("%w: no provisioner", model.ErrUnsupported), 1, false},
-		{"a previous leader's request is sent again", false, true, nil, 1, true},
-		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false},
+		{"answered", false, false, nil, 1, true, nil},
+		{"a request that timed out is not repeated", false, false, errors.New("timed out"), 1, false, nil},
+		{"an undelivered request fails with a blocker", true, false, reconcile.Unheard{Err: errors.New("connection refused")}, 1, false, nil},
+		{"the server has no provisioner", false, false, fmt.Errorf("%w: no provisioner", model.ErrUnsupported), 1, false, nil},
+		{"a previous leader's request is sent again", false, true, nil, 1, true, nil},
+		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false, nil},
+		{"nor if it destroys a host", false, true, nil, 0, false, []string{"n2"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, bootstrapped()...)
-				request := state.Command{Steps: []model.Step{step("n1", model.OpRequestHosts, func(st *model.Step) { st.Args.Total = 5 })}}
+				request := state.Command{Steps: []model.Step{step("n1", model.OpRequestHosts, func(st *model.Step) { st.Args.Total, st.Args.Lost = 5, test.lost })}}
 				api := &apiServer{minimal: test.minimal, err: test.err}
 				n := &nodes{g: g, calls: map[uint64]int{}}
 				if test.inherited {

@@ -203,6 +203,10 @@ func (t *term) sendHostRequest(ctx context.Context, op leaderStep) error {
 		return errors.New("the Raft leader changed during a request for new hosts; to avoid creating " +
 			"duplicates, the request will be repeated only when the api-server's host list is stable")
 	}
+	if op.inherited && len(op.step.Args.Lost)+len(op.step.Args.Remove) > 0 {
+		return errors.New("the Raft leader changed during a request to destroy hosts; the new leader " +
+			"will repeat it if their data are still not needed")
+	}
 	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {
 		return Unheard{fmt.Errorf("cannot confirm that this node is still the Raft leader before requesting hosts: %w", err)}

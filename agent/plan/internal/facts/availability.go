@@ -76,6 +76,13 @@ func (c *Cluster) IsOverdue(n upgrade.Node) bool {
 	return c.UnreachableFor(n) >= limit.Std()
 }
 
+// IsReportedLost reports whether the API server was recently told that a node's host is lost. The
+// server destroys such a host in the background, even if it has come back since.
+func (c *Cluster) IsReportedLost(id model.NodeID) bool {
+	since := c.Now.Add(-c.View.Limits.ProvisionTimeout.Std())
+	return !c.View.Hosts.Minimal && c.Steps.ReportedLostAfter(c.Name(id), since)
+}
+
 // IsDead reports whether n is overdue, and is neither away on purpose nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
 	return n.Member.Want == model.WantActive && c.IsOverdue(n) && !c.isExpectedBack(n)

@@ -26,6 +26,7 @@ func (l Log) LastRedistribution() *model.Step {
 // ReportedLostAfter reports whether a request for hosts after t has named the given host as lost.
 func (l Log) ReportedLostAfter(host string, t time.Time) bool {
 	return l.newest(func(st *model.Step) bool {
-		return st.Op == model.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host)
+		return st.Op == model.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host) &&
+			(!Failed(st) || len(st.Outcome.Result.Blockers) == 0) // otherwise it certainly had no effect
 	}) != nil
 }

@@ -101,7 +101,7 @@ func Contender(c *facts.Cluster, n upgrade.Node, in model.Instance) election.Nod
 	e.Position, e.Primary, e.Excluded = Of(c, in), n.Primary, e.Excluded && !n.Primary
 	e.Synchronous = slices.Contains(c.State.Holders(), n.ID())
 	e.Stopped, e.Updating, e.Leader = !live, n.Carried, n.Leader
-	e.Unfit = e.Unfit || failsEveryProbe(c, svc.Address)
+	e.Unfit = e.Unfit || failsEveryProbe(c, svc.Address) || c.IsReportedLost(n.ID())
 	if ca := c.State.DatabaseCA; ca != nil && c.State.TLSPolicy().Managed {
 		e.Uncertified = ca.Nodes[n.ID()].Issuer == "" && len(ca.Verifiable()) > 0
 	}

@@ -183,6 +183,9 @@ func CandidateRejection(c *facts.Cluster, check *model.Step) string {
 
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
 func whyRejected(c *facts.Cluster, id model.NodeID) string {
+	if c.IsReportedLost(id) {
+		return "its host was reported as lost within provision_timeout, so the provisioner may still destroy it"
+	}
 	why := cmp.Or(StandingBlocker(c, c.State.Primary.Node), WhySwitchoverBlocksCommits(c, id), whyNotRetried(c, id))
 	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
 		return CandidateRejection(c, last)
