@@ -162,7 +162,9 @@ func (w *world) run(n *simNode, st model.Step) {
 		r.fail = "an injected failure"
 	}
 	w.slowDown(r)
-	if st.Op == model.OpFence && w.state.Switchover != nil && r.ends.Sub(w.now) >= w.doc.Rollout.WriteBudget.Std()*2/5 {
+	sw := w.state.Switchover
+	blocksWrites := sw != nil && (st.Op == model.OpFence || st.Op == model.OpVerify && n.id == sw.To)
+	if blocksWrites && r.ends.Sub(w.now) >= w.doc.Rollout.WriteBudget.Std()*2/5 {
 		w.noteTrouble(n) // the host is so slow that its switchover may exceed the write budget
 	}
 	n.running[laneOf(st)] = r
