@@ -184,7 +184,10 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return c.Elapsed(last.Since) < patience
 	}
 	unanswered := len(asked) < attempts && !asked.AnyDone()
-	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
+	// A restart has voided its answer, but it may still have more than the others.
+	voided := asked.AnyDone() && asked.Last().Outcome.Done() && c.Steps.RestartedSince(asked.Last()) && f.To == "" &&
+		svc.Instance.History != "" && f.needsAsking(n) && f.election.MayBeAheadOf(f.verdict.Node, svc.Instance)
+	return (unanswered || voided || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
 // oldPrimaryResponds reports whether the old primary has completed a step of this failover. After

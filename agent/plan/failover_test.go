@@ -486,12 +486,18 @@ func TestCandidateRestartsAfterItsAnswer(t *testing.T) {
 			s.Unit.Active, s.Instance = true, instance{Running: true, Initialised: true, Work: &model.Work{What: "loading"}}
 		}).view(name, func(v *model.NodeView) { v.Moved = t0.Add(-moved) })
 	}
+	loaded := func(position uint64) *sit {
+		return reloading("n2", 0).did(model.OpStart, "n2", nil).
+			instance("n2", func(in *instance) { in.Work, in.History, in.Position = nil, "h", position })
+	}
 	named := reloading("n2", 0)
 	named.s.Failover.To = "n3"
 	try(t, []row{
 		{"a loading replica is awaited, and keeps its answer", reloading("n2", 0), "", "survey"},
 		{"so is the old primary", reloading("n1", 0), "", "survey"},
 		{"a stalled one is passed over", reloading("n2", time.Minute), "primary n3 epoch 4; preflight n2 alone", ""},
+		{"one that has lost data but is still ahead answers again", loaded(150), "preflight n2 alone", "survey"},
+		{"one that is now behind is passed over", loaded(50), "primary n3 epoch 4; preflight n2 alone", ""},
 		{"a named node does not wait", named, "primary n3 epoch 4; preflight n2 alone", ""},
 	})
 }
