@@ -129,7 +129,7 @@ func whyNoShutdown(c *facts.Cluster) string {
 		return "the agent on " + firstNode(c.Nodes, facts.AwaitsObservation).Name() + " has not observed its database yet"
 	case c.PrimaryService().Up() && !c.PrimaryService().Instance.Running:
 		return "the primary " + primary.Name() + " does not respond, so nothing can tell whether a stop would lose data; " +
-			"repair it, or stop its unit by hand"
+			"repair it; `ferryman status` shows the cause"
 	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.IsRunning() }):
 		return "no SQL node is running, so nothing can tell whether a stop would lose tables; repair one"
 	case c.Steps.AnyOpen(func(st *model.Step) bool {

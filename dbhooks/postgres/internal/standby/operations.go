@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"syscall"
 
 	"ferryman/dbhooks"
@@ -238,7 +237,7 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instanc
 		// An open connection outlives a new CA, password or access rule of the source.
 		if err := m.remote.progress.Load().refusal; err != nil {
 			out.Warnings = append(out.Warnings, "the standby is streaming, but may be unable to reconnect: "+
-				strings.Join(strings.Fields(err.Error()), " ")+"; check standby.sourceCA, the password, and the source's "+
+				session.DescribeFailure(err)+"; check standby.sourceCA, the password, and the source's "+
 				"access rules and max_wal_senders")
 		}
 	case problem == "":
