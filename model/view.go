@@ -38,7 +38,9 @@ type NodeView struct {
 	Known bool `json:"known"`
 	// Contact is when it last responded, by the leader's clock.
 	Contact time.Time `json:"contact,omitzero"`
-	// Reachable reports that the last call succeeded.
+	// Starting is when its agent last began to respond without having observed its services.
+	Starting time.Time `json:"starting,omitzero"`
+	// Reachable reports that the last call returned a complete status.
 	Reachable bool `json:"reachable"`
 	// CaughtUp reports that the node has twice, in this leader's term, applied the Raft log up to a
 	// barrier (see docs/DESIGN.md).
@@ -58,6 +60,14 @@ type NodeView struct {
 	StalledSince time.Time `json:"stalledSince,omitzero"`
 	// Error says why the last call failed.
 	Error string `json:"error,omitempty"`
+}
+
+// LastSeen returns when the node's agent last reported or started, or zero.
+func (v NodeView) LastSeen() time.Time {
+	if v.Starting.After(v.Contact) {
+		return v.Starting
+	}
+	return v.Contact
 }
 
 // agentRestartTime is ample for an agent to restart during its update.

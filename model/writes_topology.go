@@ -9,11 +9,14 @@ import (
 // NotObserved is the Instance.Reason of a service before its agent has first observed it.
 const NotObserved = "not observed yet"
 
+// AwaitsObservation reports whether the agent has just started and knows nothing yet about s.
+func (s ServiceStatus) AwaitsObservation() bool { return s.Instance.Reason == NotObserved }
+
 // Observed returns the status of a placed service, and whether that status is current.
 func (v View) Observed(p Placement) (ServiceStatus, bool) {
 	node := v.Nodes[p.Node]
 	svc, reported := node.Status.Service(p.Slot)
-	return svc, reported && node.Reachable && svc.Instance.Reason != NotObserved
+	return svc, reported && node.Reachable && !svc.AwaitsObservation()
 }
 
 // Connected reports whether the database has contact with a placed service, according to the other

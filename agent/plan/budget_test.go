@@ -42,6 +42,8 @@ func TestBudgetAdmit(t *testing.T) {
 		{"a drain counts against the budget", calm(3).open(model.OpDrain, "n3", nil), "n2", "db", repair, "maxUnavailable"},
 		{"a stop by an earlier leader counts against the budget", calm(3).open(model.OpStop, "n3", nil).neverReported("n3"), "n2", "db", repair, "maxUnavailable"},
 		{"a node stopped by a major upgrade counts against the budget", held, "n2", "db", update, "maxUnavailable"},
+		{"one timeout does not make a stop free", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Second), "n2", "db", update, "maxUnavailable"},
+		{"a hang does", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Minute), "n2", "db", update, ""},
 		{"the primary is not stopped if its switchover would block commits", synchronous(2, 1), "n1", "db", request, "commits would block"},
 		{"a disconnected replica may stop if commits are already blocked", synchronous(3, 2).instance("n2", disconnected), "n2", "db", request, ""},
 		{"no replica stops while the primary's replicas are unknown", synchronous(3, 1).instance("n1", unobservable), "n2", "db", request, "cannot be queried"},

@@ -15,7 +15,8 @@ import (
 func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
 	in := svc.Instance
-	if !n.View.Reachable || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
+	// A server that does not respond keeps its last Writable, but lists no replicas.
+	if !n.View.Reachable || !in.Running || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return
 	}
 	setting := replication.SyncSetting(c, model.Database.Confirms)

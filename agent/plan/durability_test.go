@@ -42,7 +42,10 @@ func TestSynchronousReplicationFollowsTheDurabilitySetting(t *testing.T) {
 		x.v.Written = model.Written{Epoch: 3, History: "h", Position: 70, Previous: 69, At: t0}
 		return x
 	}
+	newLeader := withDurability(preferred, 1, 1, "n3").neverReported("n3")
+	newLeader.v.Since = t0
 	try(t, []row{
+		{"preferred: a new leader counts a connected replica that has not reported", newLeader, "", ""},
 		{"required: nothing changes while the replicas are connected", withDurability(required, 1, 1, "n2", "n3"), "", "complete"},
 		{"required: synchronous replication is enabled", withDurability(required, 0, 0, "n2", "n3"), "sync n1 1", "unprotected-writes"},
 		{"required: writes block if no replica is connected", withDurability(required, 1, 1), "", "writes-wait"},
@@ -51,6 +54,8 @@ func TestSynchronousReplicationFollowsTheDurabilitySetting(t *testing.T) {
 		{"a leaving member is removed from the synchronous set", withDurability(required, 1, 1, "n2").member("n3", func(m *model.Member) { m.Want = model.WantLeaving }), "sync n1 1; stop n3; request-hosts 4 remove [] lost []", ""},
 		{"preferred: nothing changes while a replica is connected", withDurability(preferred, 1, 1, "n2"), "", "complete"},
 		{"preferred: commits become asynchronous if no replica is connected", withDurability(preferred, 1, 1), "sync n1 0", ""},
+		{"preferred: a primary that does not respond keeps its count",
+			withDurability(preferred, 1, 1).instance("n1", func(in *instance) { in.Running, in.Healthy = false, false }), "", ""},
 		{"preferred: the count is lowered to the number of connected replicas", withDurability(preferred, 2, 2, "n3"), "sync n1 1", ""},
 		{"preferred: asynchronous commits are reported", withDurability(preferred, 1, 0), "", "unprotected-writes"},
 		{"preferred: a replica that has caught up becomes synchronous again", withDurability(preferred, 1, 0, "n2"), "sync n1 1", "unprotected-writes"},

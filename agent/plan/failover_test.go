@@ -376,6 +376,8 @@ func TestFailoverElection(t *testing.T) {
 
 		{"an asynchronous replica within maxLagBytes wins", all(had(safe(3), 80).document(lag(10))), commit3, ""},
 		{"an asynchronous replica beyond maxLagBytes is refused", all(had(safe(3), 81).document(lag(10))), "", "failover-candidate"},
+		{"the limit holds after a restart of the old primary's agent", all(safe(3).wrote(81, time.Minute).document(lag(10))).
+			instance("n1", func(in *instance) { in.History, in.Position = "", 0 }), "", "failover-candidate"},
 		{"an asynchronous replica is refused if durability is required", all(had(safe(3), 80).document(lag(10)).
 			document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
 			service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} })),

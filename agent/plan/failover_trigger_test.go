@@ -12,6 +12,12 @@ import (
 
 func (x *sit) format3() *sit { x.s.Format = model.FormatControls; return x }
 
+// wrote sets the position at which the leader last saw the primary accept writes.
+func (x *sit) wrote(position uint64, ago time.Duration) *sit {
+	x.v.Written = model.Written{Epoch: 3, History: "h", Position: position, At: t0.Add(-ago)}
+	return x
+}
+
 func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 	t.Parallel()
 	primary := func(change func(*instance)) *sit { return watched(3).down("n1", time.Hour).instance("n1", change) }
@@ -64,6 +70,9 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		{"a hung primary is kept if too few replicas are reachable", sync(hung(), 1).silent("n3", time.Second), "", "no-candidate"},
 		{"a hung primary is kept if the replicas are empty", empty(empty(hung(), "n2"), "n3"), "", "no-candidate"},
 		{"a hung primary is kept if the replicas lag", hung().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
+		{"and if its agent has restarted since", hung().wrote(1<<30, time.Minute).
+			instance("n1", func(in *instance) { in.History, in.Position = "", 0 }), "", "no-candidate"},
+		{"one timeout of an unhealthy primary begins no failover", hung().wrote(70, 3*time.Second), "", ""},
 		{"a primary that would be elected again is promoted in place", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
 		{"a slow promotion is awaited", promoting(time.Minute), "", "step"},
 		{"a stuck promotion begins a failover", promoting(2 * time.Minute), "begin-failover n1", ""},

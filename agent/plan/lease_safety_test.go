@@ -108,8 +108,8 @@ func TestNoReplicaIsRemovedWithoutAPrimary(t *testing.T) {
 			return x
 		}(), "vote n4", "swap"},
 		{"a dead node is kept while the primary is down and may have lost writes", dead(calm(3)).stopped("n1").instance("n1", func(in *model.Instance) { in.Initialised = true }), "start n1; vote n4", "swap"},
-		{"a dead node is replaced if the primary keeps crashing, because the fix may depend on that", dead(calm(3)).stopped("n1").instance("n1", func(in *model.Instance) { in.Initialised = true }).
-			did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired), "want n3 leaving lost; start n1; vote n4", ""},
+		{"a dead node is kept while the primary keeps crashing", dead(calm(3)).stopped("n1").instance("n1", func(in *model.Instance) { in.Initialised = true }).
+			did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired), "start n1; vote n4", "swap"},
 	})
 }
 

@@ -29,7 +29,7 @@ func (m major) keepReserve(p *proposal, n upgrade.Node) {
 		if health.PrimaryHealthy(c) || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
 			p.attempt(c, m.step(model.OpReserveFollow, n.ID(), m.From), m.FirstStep)
 		}
-	case svc.Up() || svc.Instance.Reason == model.NotObserved || c.State.Frozen != nil:
+	case svc.Up() || c.State.Frozen != nil:
 	case crashBackoff(c, n, svc) != nil:
 		p.add(crashBackoff(c, n, svc))
 	default:

@@ -75,8 +75,6 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 		return needed
 	case !n.View.Known && !departing:
 		return n.Down
-	case facts.AwaitsObservation(n) && !departing:
-		return "its agent has not observed the database yet"
 	case isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0:
 		return ""
 	}

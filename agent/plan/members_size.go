@@ -8,7 +8,6 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
-	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
@@ -119,29 +118,20 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 }
 
 func keepDeadNode(n upgrade.Node, why string) *model.Wait {
-	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, or "+
-		"bring the node back", n.Name(), why)
+	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, "+
+		"bring the node back, or give up its data with `ferryman leave %[1]s --revoke`", n.Name(), why)
 }
 
-// whyDeadCopiesMatter returns why a dead replica may have writes that the primary lacks, or "".
+// whyDeadCopiesMatter returns why the data of a dead replica may still be needed, or "".
 func whyDeadCopiesMatter(c *facts.Cluster) string {
 	if why := replication.WhyAllCopiesNeeded(c); why != "" {
 		return why
 	}
-	// A primary that keeps crashing may need a rollout, which may need the dead node to be gone.
-	primary := c.PrimaryService()
-	restarts, _ := health.CrashLoop(c, c.State.Primary.Node, primary)
-	serving := primary.Instance.Running && primary.Instance.Writable
-	// If the primary has lost data, the dead node may have the most, whatever its last status was.
-	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) ||
-		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-			return positions.IsAhead(c, c.ServiceOn(n).Instance, primary.Instance)
-		}))
-	hasOtherCopy := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-		in := c.ServiceOn(n).Instance
-		return !n.Primary && n.View.Reachable && in.Initialised && !in.Diverged && !facts.AwaitsObservation(n)
-	})
-	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind || !hasOtherCopy) {
+	switch in := c.PrimaryService().Instance; {
+	case !c.SinglePrimary || c.State.Primary.Epoch == 0:
+	case in.Unobservable != "":
+		return "the primary " + c.PrimaryName() + " cannot be queried, so the unreachable node may still be its replica"
+	case !in.Running || !in.Writable:
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes and may have less data than the unreachable node"
 	}

@@ -127,9 +127,6 @@ func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus,
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpInitialise, 0)) == 0
 	switch {
-	case svc.Instance.Reason == model.NotObserved:
-		// The service is probably running, and a needless start would count toward a crash loop.
-		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
 			"to adopt it, start it the way it was started before (or set database.config_file and "+

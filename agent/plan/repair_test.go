@@ -120,14 +120,3 @@ func maintenance(rest time.Duration) func(*model.Member) {
 }
 
 func nodes(n int) func(*model.Document) { return func(d *model.Document) { d.Nodes = n } }
-
-func TestRepairWaitsForTheFirstObservation(t *testing.T) {
-	t.Parallel()
-	restarted := func(s *model.ServiceStatus) {
-		s.Unit, s.Instance = model.UnitState{}, instance{Initialised: true, Reason: model.NotObserved}
-	}
-	try(t, []row{
-		{"the primary is not started before it has been observed", watched(3).service("n1", restarted), "", "unheard"},
-		{"a replica is not started before it has been observed", watched(3).service("n2", restarted), "", "unheard"},
-	})
-}

@@ -125,11 +125,11 @@ func whyNoShutdown(c *facts.Cluster) string {
 		return "the database has not been created yet"
 	case s.Primary.Epoch > 0 && s.Standby == nil && !primary.View.Reachable:
 		return "the primary " + primary.Name() + " is unreachable" + primary.Remedy()
-	case slices.ContainsFunc(c.Nodes, facts.AwaitsObservation):
-		return "the agent on " + firstNode(c.Nodes, facts.AwaitsObservation).Name() + " has not observed its database yet"
 	case c.PrimaryService().Up() && !c.PrimaryService().Instance.Running:
 		return "the primary " + primary.Name() + " does not respond, so nothing can tell whether a stop would lose data; " +
 			"repair it; `ferryman status` shows the cause"
+	case slices.ContainsFunc(c.Nodes, c.IsReportLate) && c.Elapsed(s.Accepted.At) < facts.StallAfter:
+		return firstNode(c.Nodes, c.IsReportLate).Name() + " has not reported its status"
 	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.IsRunning() }):
 		return "no SQL node is running, so nothing can tell whether a stop would lose tables; repair one"
 	case c.Steps.AnyOpen(func(st *model.Step) bool {

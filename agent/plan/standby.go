@@ -192,9 +192,8 @@ func strayStandby(c *facts.Cluster, n upgrade.Node) (model.ServiceStatus, bool) 
 // any node that has not reported yet, or is still replaying WAL, could be that one.
 func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *model.Wait) {
 	for _, n := range c.Serving {
-		late := !n.View.Reachable && c.UnreachableFor(n) < facts.ReportGrace ||
-			facts.AwaitsObservation(n) && c.Elapsed(c.State.Accepted.At) < facts.StallAfter // its disk may hang
-		if !planned && late {
+		patient := !n.View.Reachable || c.Elapsed(c.State.Accepted.At) < facts.StallAfter // it may keep crashing
+		if !planned && c.IsReportLate(n) && patient {
 			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion of the standby cluster is waiting for %s to report its status", n.Name())
 		}
 	}

@@ -132,14 +132,6 @@ func TestFirstPackageCannotBeRolledBack(t *testing.T) {
 	}
 }
 
-func TestUninspectedServiceIsNotStarted(t *testing.T) {
-	t.Parallel()
-	x := running(t).stopped("n6").instance("n6", func(in *model.Instance) { in.Reason = model.NotObserved })
-	if got := actions(t, x); got != "" {
-		t.Errorf("got %q, want no step", got)
-	}
-}
-
 func TestCrashLoopNamesItsCause(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

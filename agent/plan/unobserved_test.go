@@ -7,17 +7,20 @@ import (
 	"ferryman/model"
 )
 
-// restartedAgent gives a node the status that its agent reports before the first observation.
-func (x *sit) restartedAgent(name string) *sit {
-	return x.service(name, func(s *model.ServiceStatus) {
-		s.Unit, s.Instance = model.UnitState{}, instance{Initialised: true, Reason: model.NotObserved}
-	})
+// starting makes an unreachable node's agent respond, without a report yet.
+func (x *sit) starting(name string) *sit {
+	return x.view(name, func(v *model.NodeView) { v.Starting = t0 })
+}
+
+// unresponsive makes the status queries of a node time out, for d so far.
+func (x *sit) unresponsive(name string, d time.Duration) *sit {
+	return x.down(name, d).instance(name, func(in *instance) { in.Running, in.Healthy, in.Streaming = false, false, false })
 }
 
 func TestMissingReportAllowsNoDataLoss(t *testing.T) {
 	t.Parallel()
 	stopping := func(x *sit) *sit {
-		x.s.Format, x.s.Accepted.Document.Stopped = model.FormatCauses, true
+		x.s.Format, x.s.Accepted.Document.Stopped, x.s.Accepted.At = model.FormatCauses, true, t0
 		return x
 	}
 	promoting := func() *sit {
@@ -30,18 +33,20 @@ func TestMissingReportAllowsNoDataLoss(t *testing.T) {
 		stalled := func(in *instance) { in.Streaming = false }
 		return x.instance("n1", stalled).instance("n2", stalled).view("n3", func(v *model.NodeView) { *v = model.NodeView{} })
 	}
-	leaving := calm(3).add("n4").member("n4", func(m *model.Member) { m.Want = model.WantLeaving })
 	try(t, []row{
 		{"no host is destroyed while the primary is lost",
 			calm(5).silent("n3", time.Hour).silent("n1", time.Hour).lead("n2"), "demote n1", "swap"},
-		{"nor before the primary's agent has observed it", calm(3).silent("n3", time.Hour).restartedAgent("n1"), "", "swap"},
-		{"a leaving node is observed first", leaving.restartedAgent("n4"), "", "leave"},
-		{"a shutdown waits for the primary's first report", stopping(calm(1).lead("n1")).restartedAgent("n1"), "", "shutdown"},
 		{"a shutdown waits for a primary that does not respond",
 			stopping(calm(1).lead("n1")).instance("n1", func(in *instance) { in.Running = false }), "", "shutdown"},
 		{"a promotion waits out a lost report", promoting().silent("n3", time.Second), "", "standby-promotion"},
-		{"and an agent's restart", promoting().restartedAgent("n3"), "", "standby-promotion"},
-		{"but not for a dead host", promoting().silent("n3", 10*time.Second), "preflight n1 ", ""},
+		{"and an agent's start", promoting().silent("n3", 10*time.Second).starting("n3"), "", "standby-promotion"},
+		{"and one timeout", promoting().unresponsive("n3", time.Second), "", "standby-promotion"},
+		{"but not for a hung server", promoting().unresponsive("n3", 20*time.Second), "preflight n1 ", ""},
+		{"a shutdown waits out a lost report", stopping(calm(3)).silent("n3", time.Second), "", "shutdown"},
+		{"a standby that has reported no position is kept", unknown("east:5432").view("n3", func(v *model.NodeView) {
+			v.Known, v.Status.Services = true, []model.ServiceStatus{{Instance: instance{Initialised: true}}}
+		}), "", "no-primary"},
+		{"a promotion does not wait for a dead host", promoting().silent("n3", 10*time.Second), "preflight n1 ", ""},
 		{"a standby whose position is unknown is kept", unknown("east:5432"), "", "no-primary"},
 		{"unless all its WAL is from the archive", unknown(), "request-hosts 3 remove [] lost [n3]", ""},
 	})
@@ -63,6 +68,9 @@ func TestNoHostIsDestroyedWithNeededData(t *testing.T) {
 	try(t, []row{
 		{"no former member is released while the primary is lost", surplus, "", "primary-lost"},
 		{"the only replica of a primary that keeps crashing is kept", crashing, "", "swap"},
+		{"a host whose agent is starting is not dead", calm(3).silent("n3", time.Hour).starting("n3"), "", ""},
+		{"a primary that cannot be queried may still have the node as a replica", calm(3).silent("n3", time.Hour).
+			instance("n1", func(in *instance) { in.Unobservable, in.Replicas = "login refused", nil }), "", "swap"},
 		{"a host that may be about to be destroyed is not promoted", reported(calm(3)), "begin-switchover n3", ""},
 		{"unless the request was refused", reported(calm(3), "no provisioner"), "begin-switchover n2", ""},
 	})

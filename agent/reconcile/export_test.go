@@ -37,9 +37,10 @@ func HealthySince(old model.NodeView, s model.NodeStatus, at time.Time) time.Tim
 	return healthySince(old, statusResult{status: s, at: at})
 }
 
-// See adds a member's status to the view, as the leader does.
-func See(v *model.View, p model.Primary, id model.NodeID, old model.NodeView, s model.NodeStatus, at time.Time) (moved, stopped time.Time) {
-	seen := statusResult{node: id, status: s, at: at}
-	v.Written = written(v.Written, p, old, seen)
-	return lastProgress(old, seen), lastStop(old, seen)
+// See returns the view of a member after its status, as the leader has it.
+func See(v *model.View, p model.Primary, id model.NodeID, old model.NodeView, s model.NodeStatus, at time.Time) model.NodeView {
+	return updateView(v, p, old, statusResult{node: id, status: s, at: at})
 }
+
+// Miss returns the view of a member after a status call has failed.
+func Miss(old model.NodeView) model.NodeView { return withoutReport(old, "") }

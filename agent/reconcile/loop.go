@@ -342,7 +342,9 @@ func (t *term) turn() {
 	}
 	if !t.lookedAround(s, now) {
 		t.decision = model.Decision{Waits: []model.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
-		t.scheduleTurn(t.began.Add(lookFor(s)))
+		if end := t.began.Add(lookFor(s)); end.After(now) {
+			t.scheduleTurn(end)
+		}
 		t.publish(s, now)
 		return
 	}

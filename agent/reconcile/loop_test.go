@@ -155,6 +155,9 @@ type nodes struct {
 	offer []byte
 	// cutOff is a node whose status calls hang.
 	cutOff model.NodeID
+	// starting is a node that has not observed its service before observes.
+	starting model.NodeID
+	observes time.Time
 }
 
 func (n *nodes) Status(ctx context.Context, m model.Member, since uint64, wait time.Duration) (model.NodeStatus, error) {
@@ -170,6 +173,9 @@ func (n *nodes) Status(ctx context.Context, m model.Member, since uint64, wait t
 	}
 	if m.ID == n.deaf {
 		s.Applied = 0
+	}
+	if m.ID == n.starting && time.Now().Before(n.observes) {
+		s.Seq, s.Services = 2, []model.ServiceStatus{{Instance: model.Instance{Initialised: true, Reason: model.NotObserved}}}
 	}
 	if since == s.Seq {
 		select {
@@ -331,6 +337,38 @@ func TestNewLeaderWaitsLessThanALeaseForUnreachableNodes(t *testing.T) {
 				}
 				if got := time.Since(began).Round(100 * time.Millisecond); got != tt.want {
 					t.Errorf("the leader observed for %v, want %v", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
+func TestReportBeforeTheFirstObservationCountsAsMissing(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name            string
+		node            model.NodeID
+		observes, plans time.Duration
+	}{
+		{"a new leader waits for it", "n2", time.Second, time.Second},
+		{"but no longer than for any report", "n2", time.Minute, 3 * time.Second},
+		{"it waits longer for its own", "n1", 6 * time.Second, 6 * time.Second},
+		{"but not forever", "n1", time.Minute, 10 * time.Second},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g, began := newGroup(t, append(bootstrapped(), frozen())...), time.Now()
+				loop, stop := lead(g, &nodes{g: g, starting: test.node, observes: began.Add(test.observes)}, nil)
+				defer stop()
+				r, ok := loop.Report()
+				for ; !ok || slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "observing" }); r, ok = loop.Report() {
+					time.Sleep(10 * time.Millisecond)
+				}
+				if got := time.Since(began).Truncate(time.Second); got != test.plans {
+					t.Errorf("the leader observed for %v, want %v", got, test.plans)
+				}
+				if v := r.View.Nodes[test.node]; v.Reachable != (test.observes <= test.plans) || len(v.Status.Services) > 0 || !v.Starting.Equal(began) {
+					t.Errorf("the planner saw %+v", v)
 				}
 			})
 		})

@@ -3,7 +3,6 @@ package reconcile
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -101,32 +100,16 @@ func (t *term) pollStatus(ctx context.Context, m model.Member, w *watch) {
 // recordStatus updates the view with the result of a status call.
 func (t *term) recordStatus(w *watch, seen statusResult) {
 	old := t.view.Nodes[seen.node]
-	now := old
-	if seen.err != nil {
-		now.Reachable, now.Error = false, seen.err.Error()
-		// Keep Contact and the last status, which remain the latest information. Reset what depends
-		// on continuous observation.
-		now.CaughtUp, now.HealthySince = false, time.Time{}
-		w.bootID, w.proofs = "", 0
-	} else {
+	if seen.err == nil {
 		t.offered(seen.status.Offer)
 		seen.status.Offer = nil
-		now.Status, now.Known, now.Reachable, now.Error, now.Contact = seen.status, true, true, "", seen.at
-		if old.Known && !old.Reachable {
-			now.Returned = seen.at
-		}
-		now.HealthySince = healthySince(old, seen)
-		s, index := t.Store.State()
-		now.Moved, now.StoppedAt = lastProgress(old, seen), lastStop(old, seen)
-		t.view.Written = written(t.view.Written, s.Primary, old, seen)
-		now.StalledSince = stalledSince(old, seen, s.Primary, t.view.Written)
-		switch {
-		case !now.HealthySince.IsZero():
-			now.DownSince = time.Time{}
-		case old.DownSince.IsZero(), wasUnobservable(old):
-			now.DownSince = seen.at
-		}
+	}
+	s, index := t.Store.State()
+	now := updateView(&t.view, s.Primary, old, seen)
+	if now.Reachable {
 		now.CaughtUp = w.confirmCaughtUp(seen.status, t.Self, max(index, t.barrier), t.barrier, t.leader.Term())
+	} else {
+		w.bootID, w.proofs = "", 0
 	}
 	t.view.Nodes[seen.node] = now
 	w.caughtUp.Store(now.CaughtUp)
@@ -152,34 +135,19 @@ func (w *watch) confirmCaughtUp(s model.NodeStatus, self model.NodeID, index, ba
 	return w.proofs >= 2
 }
 
-// healthySince returns when all of the node's services became healthy. A restart of a service
-// resets the time.
-func healthySince(old model.NodeView, seen statusResult) time.Time {
-	for _, svc := range seen.status.Services {
-		if svc.Spare {
-			continue
-		}
-		if !svc.Instance.Running || !svc.Instance.Healthy {
-			return time.Time{}
-		}
-		if before, ok := old.Status.Service(svc.Slot); ok && before.Unit.StartID != svc.Unit.StartID {
-			return seen.at
-		}
-	}
-	if old.HealthySince.IsZero() {
-		return seen.at
-	}
-	return old.HealthySince
-}
+// observeSelfFor is how long a leader waits for its own agent's first observation, which consists
+// of up to three queries with a timeout of 2 seconds each.
+const observeSelfFor = 10 * time.Second
 
-// lookedAround reports whether every member's first status call has returned, or the time for that
+// lookedAround reports whether every member has reported or failed to, or the time for that
 // has expired. A new leader must not make decisions about a node that it has not polled.
 func (t *term) lookedAround(s model.State, now time.Time) bool {
-	if now.Sub(t.began) >= lookFor(s) {
-		return true
-	}
 	for id := range s.Members {
-		if v := t.view.Nodes[id]; !v.Known && v.Error == "" {
+		v, limit := t.view.Nodes[id], lookFor(s)
+		if id == t.Self && v.Error == agentStarting {
+			limit = observeSelfFor
+		}
+		if !v.Known && (v.Error == "" || v.Error == agentStarting) && now.Sub(t.began) < limit {
 			return false
 		}
 	}
@@ -193,63 +161,4 @@ func lookFor(s model.State) time.Duration {
 		return min(observeFor, l.Length.Std()/2)
 	}
 	return observeFor
-}
-
-// lastProgress returns when a long-running task of the node's services last progressed or finished.
-func lastProgress(old model.NodeView, seen statusResult) time.Time {
-	for _, svc := range seen.status.Services {
-		before, _ := old.Status.Service(svc.Slot)
-		w, b := svc.Instance.Work, before.Instance.Work
-		if w != nil && (b == nil || *w != *b) || w == nil && b != nil && svc.Instance.Running {
-			return seen.at
-		}
-	}
-	return old.Moved
-}
-
-// lastStop returns when one of the node's services last exited. It ignores services that had not
-// loaded their data, so that repeated failed starts do not keep the planner waiting forever.
-func lastStop(old model.NodeView, seen statusResult) time.Time {
-	for _, svc := range seen.status.Services {
-		before, _ := old.Status.Service(svc.Slot)
-		if before.Instance.Running && before.Instance.History != "" && !svc.Instance.Running {
-			return seen.at
-		}
-	}
-	return old.StoppedAt
-}
-
-// written returns the primary's position if seen shows the writable primary, and last otherwise.
-func written(last model.Written, p model.Primary, old model.NodeView, seen statusResult) model.Written {
-	svc, _ := seen.status.Service(p.Slot)
-	in := svc.Instance
-	if seen.node != p.Node || !in.Running || !in.Writable || in.Epoch != p.Epoch || in.History == "" {
-		return last
-	}
-	now := model.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
-	switch before, _ := old.Status.Service(p.Slot); {
-	case !old.Reachable || !replicatesAlike(before.Instance, in):
-	case before.Instance.Position < in.Position:
-		now.Previous = before.Instance.Position
-	case before.Instance.Position == in.Position && last.Position == in.Position:
-		now.Previous = last.Previous
-	}
-	return now
-}
-
-// replicatesAlike reports whether a primary confirmed its writes in the same way in two reports.
-func replicatesAlike(a, b model.Instance) bool {
-	return a.Writable && a.Unobservable == "" && a.Epoch == b.Epoch && a.History == b.History &&
-		a.SyncReplicas == b.SyncReplicas && slices.Equal(a.SyncOf, b.SyncOf) && slices.Equal(a.Replicas, b.Replicas)
-}
-
-// wasUnobservable reports whether a server of the node was last seen alive but could not be
-// queried, and may have been serving writes. That time does not count toward a later outage.
-func wasUnobservable(v model.NodeView) bool {
-	for _, svc := range v.Status.Services {
-		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Refuses == "" && in.Role != model.RoleReplica {
-			return true
-		}
-	}
-	return false
 }

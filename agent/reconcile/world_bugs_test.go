@@ -118,6 +118,7 @@ func (w *world) buggyPlan(s model.State, v model.View, now time.Time) (d model.D
 		}
 	case w.plant == refusalIsDeath:
 		v = changed(v, func(in *model.Instance) { in.Running = in.Running && in.Unobservable == "" })
+		v.Written.At = time.Time{} // a hung server is not seen to accept writes
 		if n := v.Nodes[s.Primary.Node]; n.DownSince.IsZero() {
 			n.DownSince = n.HealthySince
 			v.Nodes[s.Primary.Node] = n

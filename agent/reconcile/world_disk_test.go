@@ -112,7 +112,7 @@ func (w *world) loadData(n *simNode) {
 // recordPosition records the position that a running agent sees.
 func (w *world) recordPosition(n *simNode) {
 	d := &n.db
-	if !n.alive || !n.agent || n.paused || !d.running || d.hung || w.loading(n) || d.history == "" {
+	if !n.alive || !n.agent || n.paused || !w.hasObserved(n) || !d.running || d.hung || w.loading(n) || d.history == "" {
 		return
 	}
 	if last := d.place; last.History != "" && last.History != d.history {
@@ -127,6 +127,9 @@ func (w *world) recordPosition(n *simNode) {
 // reportsPosition reports whether n's agent can read the position of its database now.
 func (w *world) reportsPosition(n *simNode) bool {
 	d := &n.db
+	if !w.hasObserved(n) {
+		return false
+	}
 	return d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.positionUnknown
 }
 

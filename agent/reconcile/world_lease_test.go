@@ -77,6 +77,7 @@ func (w *world) start(n *simNode) {
 		return
 	}
 	n.startAgent()
+	w.delayFirstObservation(n)
 	if !w.auto {
 		return
 	}

@@ -86,3 +86,32 @@ func (w *world) checkBestCopy(to, failed *simNode, decided time.Time, ruledOut [
 
 // countHeld returns how many of the writes are in log.
 func countHeld(writes, log []int) int { return len(writes) - len(missing(writes, log)) }
+
+// checkDestroyedHosts reports a violation if a request that was just committed lets the API server
+// destroy the last copy of an acknowledged write. A fault after the decision excuses it.
+func (w *world) checkDestroyedHosts(before model.State) {
+	// While a cluster is being created from a backup, the backup has all writes.
+	if r := w.state.Restore; w.hasTiers() || w.minimal || r != nil && r.Bootstrap && w.state.Primary.Epoch == 0 {
+		return
+	}
+	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
+		st, _ := w.state.Step(id)
+		doomed, lacking := slices.Concat(st.Args.Lost, st.Args.Remove), w.acked
+		if len(doomed) == 0 {
+			continue
+		}
+		for _, n := range w.nodes {
+			if n.troubled.After(w.decided) {
+				return
+			}
+			if !n.gone && !slices.Contains(doomed, n.name) {
+				lacking = missing(lacking, n.db.durableLog())
+			}
+		}
+		for _, n := range w.nodes {
+			if kept := countHeld(lacking, n.db.durableLog()); kept > 0 && !n.gone {
+				w.violated("I2", "step %d destroys %s, which has the last copy of %d acknowledged writes", id, n.name, kept)
+			}
+		}
+	}
+}

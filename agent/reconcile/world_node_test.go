@@ -22,6 +22,7 @@ type simNode struct {
 	troubled  time.Time // when a fault last affected it
 	updated   time.Time // when the current rollout began to update its database
 	bootID    int
+	observes  time.Time // when the running agent completes its first observation
 	wakes     time.Time // when a stopped agent or host comes back; zero: never
 	gone      bool      // permanently removed
 	destroyed bool      // gone because of a fault

@@ -68,7 +68,8 @@ func seedOf(i int) uint64 {
 // The events that a long run must contain, by the kind of world that has them.
 var (
 	triedByAll = []string{"hosts killed", "agents killed", "databases killed", "cuts", "leaders deposed", "documents", "requests", "failed steps",
-		"lost hosts", "crashing releases", "reverts", "hosts destroyed", "pauses ended", "requests to restart a node"}
+		"lost hosts", "crashing releases", "reverts", "hosts destroyed", "pauses ended", "requests to restart a node",
+		"reports before an observation"}
 	triedWithPrimary = []string{"lagging replicas", "switchovers", "switchovers by hand", "scheduled switchovers",
 		"requests to reinit a node", "upkeep steps", "upkeep-stop steps",
 		"successors asked beforehand", "switchovers in one commit", "questions withdrawn", "records lost",

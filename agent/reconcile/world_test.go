@@ -180,6 +180,7 @@ func (w *world) commit(c state.Command) bool {
 	before := w.state
 	w.state = next
 	w.checkNewSteps(before)
+	w.checkDestroyedHosts(before)
 	w.checkSettings(before)
 	w.recordRuledOut(before)
 	w.noteDependentSteps(before)
@@ -292,37 +293,21 @@ func (w *world) observe() {
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.state.Members)) {
 		n, v := w.byID(id), nodes[id]
-		if !n.up() || n.gone || !w.linked(w.leader, n) || n != w.leader && w.faults && w.rng.IntN(20) == 0 {
-			v.Reachable, n.polls, v.CaughtUp = false, 0, false
-			if w.now.Sub(n.polled) > time.Minute {
-				n.db.stopped = false // no leader can tell it from a dead host, which does not count
-			}
-			nodes[id] = v
-			continue
-		}
 		if v.Known && v.Status.BootID != fmt.Sprint(n.bootID) {
-			n.polls, v.CaughtUp = 0, false
+			n.polls = 0
 		}
-		n.polls, n.polled = n.polls+1, w.now
-		w.recordPosition(n)
-		w.noteReport(n)
-		status := w.status(n)
-		v.Moved, v.StoppedAt = reconcile.See(&w.view, w.state.Primary, id, v, status, w.now)
-		if v.Known && !v.Reachable {
-			v.Returned = w.now
+		if !n.up() || n.gone || !w.linked(w.leader, n) || n != w.leader && w.faults && w.rng.IntN(20) == 0 {
+			v = reconcile.Miss(v)
+		} else {
+			w.recordPosition(n)
+			v = reconcile.See(&w.view, w.state.Primary, id, v, w.observedStatus(n), w.now)
 		}
-		v.Status, v.Known, v.Contact, v.Reachable = status, true, w.now, true
-		v.CaughtUp = n.polls >= 2 && w.raft[id] != ""
-		if ok, _ := v.Status.Healthy(); !ok {
-			v.HealthySince = time.Time{}
-		} else if v.HealthySince.IsZero() {
-			v.HealthySince = w.now
-		}
-		switch {
-		case !v.HealthySince.IsZero():
-			v.DownSince = time.Time{}
-		case v.DownSince.IsZero():
-			v.DownSince = w.now
+		if v.Reachable {
+			w.noteReport(n)
+			n.polls, n.polled = n.polls+1, w.now
+			v.CaughtUp = n.polls >= 2 && w.raft[id] != ""
+		} else if n.polls = 0; w.now.Sub(n.polled) > time.Minute {
+			n.db.stopped = false // no leader can tell it from a dead host, which does not count
 		}
 		nodes[id] = v
 	}
@@ -466,7 +451,7 @@ func (w *world) turn(step time.Duration) {
 	w.elect()
 	w.noteLastingTrouble()
 	w.arrive()
-	if w.leader != nil && (!w.auto || w.ready) {
+	if w.leader != nil && (!w.auto || w.ready) && w.hasObserved(w.leader) {
 		w.observe()
 		if w.kind == kindRoles {
 			w.checkWrites()

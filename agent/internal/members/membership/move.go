@@ -159,7 +159,7 @@ func judgeMove(s model.State, view model.View, req rpc.JoinRequest, mover model.
 	} else if isPrimary { // by then, an original that is only partitioned has been fenced
 		silence = max(silence, model.Lease{Longest: contacts.LeaseTTL(s)}.Over())
 	}
-	if seen.Reachable || now.Sub(seen.Contact) < silence || now.Sub(view.Since) < max(silence, aliveWindow) {
+	if seen.Reachable || now.Sub(seen.LastSeen()) < silence || now.Sub(view.Since) < max(silence, aliveWindow) {
 		return fmt.Errorf("%w: the new address is accepted once %s has stayed unreachable at %s",
 			model.ErrConflict, old.Name, old.Address)
 	}

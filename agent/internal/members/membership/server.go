@@ -62,7 +62,7 @@ func (srv *Server) alive(id model.NodeID) bool {
 		return true
 	}
 	v := r.View.Nodes[id]
-	return v.Reachable || time.Since(r.View.Since) < aliveWindow || time.Since(v.Contact) < aliveWindow
+	return v.Reachable || time.Since(r.View.Since) < aliveWindow || time.Since(v.LastSeen()) < aliveWindow
 }
 
 // Join makes the caller a member or updates its record. It replaces a dead member with the same

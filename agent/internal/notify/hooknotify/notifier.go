@@ -231,7 +231,7 @@ func serviceFacts(s model.State, id model.NodeID, svc model.ServiceStatus) (hook
 		return hooks.Facts{Standby: true, Role: model.RoleReplica}, true
 	}
 	singlePrimary := svc.Traits.Primaries == 1
-	if svc.Instance.Reason == runner.NotObserved || singlePrimary && s.Primary.Epoch == 0 {
+	if svc.AwaitsObservation() || singlePrimary && s.Primary.Epoch == 0 {
 		return hooks.Facts{}, false
 	}
 	p, in := s.Primary, svc.Instance

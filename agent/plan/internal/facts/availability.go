@@ -58,7 +58,19 @@ func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
 	if n.View.Reachable {
 		return 0
 	}
-	return c.Elapsed(Later(n.View.Contact, n.Member.Joined))
+	return c.Elapsed(Later(n.View.LastSeen(), n.Member.Joined))
+}
+
+// MayOnlyBeSlow reports whether a server on n has just failed to respond. One timeout shows it as
+// down, but proves nothing.
+func (c *Cluster) MayOnlyBeSlow(n upgrade.Node) bool {
+	return n.View.Reachable && c.Elapsed(Later(n.View.DownSince, n.View.StoppedAt)) < 2*ReportGrace &&
+		AnyService(n, func(svc model.ServiceStatus) bool { return svc.Up() && !svc.Instance.Running })
+}
+
+// IsReportLate reports whether the agent or a server of n has not responded, but probably will.
+func (c *Cluster) IsReportLate(n upgrade.Node) bool {
+	return !n.View.Reachable && c.UnreachableFor(n) < ReportGrace || c.MayOnlyBeSlow(n)
 }
 
 // AwaitsFirstReport reports whether n has not reported to this leader yet and may still do so.

@@ -36,12 +36,6 @@ func AnyService(n upgrade.Node, match func(model.ServiceStatus) bool) bool {
 	return slices.ContainsFunc(n.View.Status.Services, match)
 }
 
-// AwaitsObservation reports whether the agent of n has just started, and knows nothing yet about a
-// service, which its status shows as stopped.
-func AwaitsObservation(n upgrade.Node) bool {
-	return n.View.Reachable && AnyService(n, func(svc model.ServiceStatus) bool { return svc.Instance.Reason == model.NotObserved })
-}
-
 // IsLoading reports whether an instance is still loading or copying its data, and so has no
 // position yet.
 func IsLoading(in model.Instance) bool { return in.Work != nil && in.History == "" }

@@ -199,6 +199,9 @@ func primaryIsComingUp(c *facts.Cluster, n upgrade.Node, op model.Op) bool {
 // the first restart of an outage is progress.
 func primaryStalledFor(c *facts.Cluster, n upgrade.Node) time.Duration {
 	since := c.Now.Add(-PrimaryUnhealthyFor(c))
+	if w := c.View.Written; w.Epoch == c.State.Primary.Epoch {
+		since = facts.Later(since, w.At) // an unhealthy primary may still have accepted writes
+	}
 	for _, st := range c.Steps.Starts(n.ID(), c.State.Primary.Slot) {
 		if st.Outcome.Done() && st.Outcome.Ended.After(since) {
 			since = st.Outcome.Ended

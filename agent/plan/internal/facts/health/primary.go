@@ -75,7 +75,7 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 	own := StandbyInstance(n)
 	policy := c.State.StandbyPolicy()
 	// A node has no position while it replays. Without sources, the archive has all that it has.
-	unknown := n.View.Reachable && own.Work != nil && own.History == "" || !n.View.Known && policy != nil && len(policy.Sources) > 0
+	unknown := own.History == "" && (n.View.Reachable && own.Work != nil || policy != nil && len(policy.Sources) > 0)
 	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
 		in := StandbyInstance(o)
 		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())

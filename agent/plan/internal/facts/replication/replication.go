@@ -52,11 +52,10 @@ func UnchangedSyncSetting(c *facts.Cluster, node model.NodeID, service string) *
 func ConfirmingReplicas(c *facts.Cluster) int {
 	primary := c.PrimaryService().Instance
 	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
-		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+		svc := c.ServiceOn(n)
 		streaming := svc.Instance.Streaming || !n.View.Reachable || svc.Instance.Unobservable != ""
-		connected := slices.Contains(primary.Replicas, svc.Address) ||
-			primary.Unobservable != "" && svc.Instance.Healthy
-		return ok && !n.Primary && n.Settings.Synchronous() && connected && streaming &&
+		connected := IsConnected(c, n) || primary.Unobservable != "" && svc.Instance.Healthy
+		return !n.Primary && n.Settings.Synchronous() && connected && streaming &&
 			c.UnreachableFor(n) < c.LeaseTTL().Std()
 	})
 }

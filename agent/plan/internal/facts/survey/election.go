@@ -58,9 +58,7 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 		}
 	}
 	policy.Named, policy.Consent = e.f.To, e.f.By != ""
-	if last.History == cmp.Or(c.State.Primary.History, c.State.Primary.Before) {
-		policy.Head = last.Position
-	}
+	policy.Head = primaryHead(c)
 	v := election.Decide(evidence, policy)
 	// Another attempt with the old primary is better than waiting for consent to lose its writes.
 	failed := c.Steps.PromotionFailures(e.f.From)
@@ -86,6 +84,19 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 		v.Outcome, v.Reason = election.NeedsConsent, "the last position of "+c.PrimaryName()+" is unknown, and "+unsynchronized
 	}
 	return v
+}
+
+// primaryHead returns the last known position of the primary's data in its history, or 0. A server
+// that is loading reports none, and neither does a stopped or hung one after its agent's restart.
+func primaryHead(c *facts.Cluster) uint64 {
+	p, in := c.State.Primary, c.PrimaryService().Instance
+	if w := c.View.Written; in.History == "" && in.Initialised && w.Epoch == p.Epoch {
+		in.History, in.Position = w.History, w.Position
+	}
+	if in.History != cmp.Or(p.History, p.Before) {
+		return 0
+	}
+	return in.Position
 }
 
 // contender returns n, whose answer is h, as a node of the election.

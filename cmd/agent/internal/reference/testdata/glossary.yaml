@@ -103,7 +103,7 @@ waits:
   turn-consent: A turn would cause an outage. Run `ferryman hosts continue --accept-outage NODE` to accept it.
   turn-overdue: A host has not returned in the time allowed. Repair it, or run `ferryman hosts cancel NODE`.
   two-voters: Automatic failover needs three voters. Add a node or a witness.
-  unheard: A node has not reported the state of its database yet, so none is created or started.
+  unheard: A node has not reported the state of its database yet, so none is created.
   unmanaged: Management is paused. Run `ferryman resume` to continue.
   unobservable: The agent cannot query the primary, which is alive and is left running.
   unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.
