@@ -135,6 +135,11 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	}
 	if purpose == Update {
 		nodes = ExcuseLaterTiers(c, nodes, n, b.starts...)
+		for _, o := range nodes {
+			if o.Down == "" { // it is excused even if an earlier rollout left it down
+				delete(taken, o.ID())
+			}
+		}
 	}
 	// The gates below take the stop of an unhealthy node for free, but n is known to serve.
 	if i := slices.IndexFunc(nodes, func(o upgrade.Node) bool { return o.ID() == node }); i >= 0 && n.View.Reachable {
