@@ -378,6 +378,11 @@ func TestFailoverElection(t *testing.T) {
 		{"an asynchronous replica beyond maxLagBytes is refused", all(had(safe(3), 81).document(lag(10))), "", "failover-candidate"},
 		{"the limit holds after a restart of the old primary's agent", all(safe(3).wrote(81, time.Minute).document(lag(10))).
 			instance("n1", func(in *instance) { in.History, in.Position = "", 0 }), "", "failover-candidate"},
+		{"and after a change of the leader", func() *sit {
+			x := all(safe(3).document(lag(10))).neverReported("n1")
+			x.s.Head, x.v.Written = model.Written{Epoch: 3, History: "h", Position: 81}, model.Written{}
+			return x
+		}(), "", "failover-candidate"},
 		{"an asynchronous replica is refused if durability is required", all(had(safe(3), 80).document(lag(10)).
 			document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
 			service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} })),

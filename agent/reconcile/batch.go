@@ -40,7 +40,7 @@ func batch(next func(model.State, model.View, time.Time) model.Decision,
 			break
 		}
 	}
-	b.cmd.Written = positionToRecord(b.after, v, now)
+	b.cmd.Written, b.cmd.Head = positionToRecord(b.after, v, now), headToRecord(b.after, v, now)
 	return b.cmd, model.Decision{
 		Steps:  b.cmd.Steps,
 		Moves:  b.cmd.Moves,

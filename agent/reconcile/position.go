@@ -27,6 +27,37 @@ func positionToRecord(s model.State, v model.View, now time.Time) *model.Written
 	return nil
 }
 
+// headToRecord returns the primary's position if State.Head is due for an update, or nil. While all
+// replicas keep up, nothing is recorded.
+func headToRecord(s model.State, v model.View, now time.Time) *model.Written {
+	last, seen := s.Head, v.Written
+	sameHistory := last.Epoch == seen.Epoch && last.History == seen.History
+	switch {
+	case s.Format < model.FormatCauses || seen.History == "" || seen.Epoch != s.Primary.Epoch || s.Switchover != nil:
+	case sameHistory && seen.Position < last.Position: // the primary has resumed further back
+		return &seen
+	case sameHistory && (seen.Position == last.Position || now.Sub(last.At).Abs() < recordPositionEvery):
+	case s.Primary.SyncReplicas == 0 && anyReplicaLags(s, v):
+		return &seen
+	}
+	return nil
+}
+
+// anyReplicaLags reports whether a replica is not known to be within maxLagBytes of the primary.
+func anyReplicaLags(s model.State, v model.View) bool {
+	if s.Accepted == nil {
+		return false
+	}
+	limit := uint64(s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes)
+	for id, m := range s.Members {
+		svc, _ := v.Nodes[id].Status.Service(s.Primary.Slot)
+		if id != s.Primary.Node && len(m.Services) > 0 && svc.Instance.Position+limit < v.Written.Position {
+			return true
+		}
+	}
+	return false
+}
+
 // settledPosition returns the highest position that a replica has reached; no later commit has been
 // acknowledged. A replica that can confirm commits but cannot be observed is assumed to have what
 // the primary has moved past. The primary's latest position may lie inside a WAL record that a

@@ -38,6 +38,34 @@ func TestPositionIsRecordedPeriodically(t *testing.T) {
 	}
 }
 
+func TestHeadIsRecordedWhileAReplicaLags(t *testing.T) {
+	t.Parallel()
+	last := model.Written{Epoch: 3, History: "h", Position: 70, At: time.Unix(1e9, 0)}
+	for name, tt := range map[string]struct {
+		format           uint32
+		primary, replica uint64
+		after            time.Duration
+		want             bool
+	}{
+		"beyond the limit":     {5, 90, 79, recordPositionEvery, true},
+		"within the limit":     {5, 90, 80, time.Hour, false},
+		"too soon":             {5, 90, 0, time.Second, false},
+		"no writes":            {5, 70, 0, time.Hour, false},
+		"resumed further back": {5, 60, 60, time.Second, true},
+		"older agents":         {4, 90, 0, time.Hour, false},
+	} {
+		s := model.State{Format: tt.format, Head: last, Primary: model.Primary{Epoch: 3}, Accepted: &model.Accepted{},
+			Members: map[model.NodeID]model.Member{"n2": {Services: []model.Service{{}}}, "n3": {Witness: true}}}
+		s.Accepted.Document.Database.Failover.MaxLagBytes = 10
+		replica := model.NodeStatus{Services: []model.ServiceStatus{{Instance: model.Instance{History: "h", Position: tt.replica}}}}
+		v := model.View{Written: last, Nodes: map[model.NodeID]model.NodeView{"n2": {Status: replica}}}
+		v.Written.Position = tt.primary
+		if got := headToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.primary {
+			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)
+		}
+	}
+}
+
 func TestUnacknowledgedPositionIsNotRecorded(t *testing.T) {
 	t.Parallel()
 	replica := model.NodeStatus{Services: []model.ServiceStatus{{Instance: model.Instance{History: "h", Position: 70}}}}

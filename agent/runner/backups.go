@@ -316,8 +316,8 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 	}
 	// Backup tools report the error only as text.
 	if dir := job.Repository.Path; err != nil && dir != "" && strings.Contains(err.Error(), "ead-only file system") {
-		err = fmt.Errorf("the agent cannot write to the backup directory or a tablespace; in agent.yaml, list %s under "+
-			"backups.directories and each tablespace under database.tablespace_dirs, run `sudo ferryman setup` and restart the agent: %w", dir, err)
+		err = fmt.Errorf("the agent cannot write to a directory; in agent.yaml, list %s under backups.directories "+
+			"and any PostgreSQL tablespace under database.tablespace_dirs, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, model.ErrInvalid)
 	if s.Op == model.OpBackupPrepare { // nothing else lets a demotion begin without the archive

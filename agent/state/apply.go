@@ -43,6 +43,9 @@ func applyCommand(tx *txn.Tx, c Command) error {
 	if c.Written != nil {
 		tx.State.Written = *c.Written
 	}
+	if c.Head != nil {
+		tx.State.Head = *c.Head
+	}
 	for _, o := range c.Outcomes {
 		if err := steps.Close(tx, o); err != nil {
 			return err

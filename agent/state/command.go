@@ -35,6 +35,8 @@ type Command struct {
 	Request   *model.Request     `json:"request,omitempty"`
 	Writes    *model.Writes      `json:"writes,omitempty"`
 	Written   *model.Written     `json:"written,omitempty"`
+	// Head requires FormatCauses.
+	Head *model.Written `json:"head,omitempty"`
 	// Reachability requires FormatOperations.
 	Reachability []Reachability `json:"reachability,omitempty"`
 	// Crashes requires FormatHosts.
@@ -52,7 +54,7 @@ type Bootstrap struct {
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
 		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil &&
-		len(c.Reachability) == 0 && len(c.Crashes) == 0
+		c.Head == nil && len(c.Reachability) == 0 && len(c.Crashes) == 0
 }
 
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of

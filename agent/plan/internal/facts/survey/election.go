@@ -90,8 +90,11 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 // that is loading reports none, and neither does a stopped or hung one after its agent's restart.
 func primaryHead(c *facts.Cluster) uint64 {
 	p, in := c.State.Primary, c.PrimaryService().Instance
-	if w := c.View.Written; in.History == "" && in.Initialised && w.Epoch == p.Epoch {
-		in.History, in.Position = w.History, w.Position
+	mayHaveData := in.Initialised || !c.View.Nodes[p.Node].Known
+	for _, w := range []model.Written{c.View.Written, c.State.Head} {
+		if in.History == "" && mayHaveData && w.Epoch == p.Epoch {
+			in.History, in.Position = w.History, w.Position
+		}
 	}
 	if in.History != cmp.Or(p.History, p.Before) {
 		return 0
