@@ -61,3 +61,16 @@ func TestNewAgentFindsUnloggedRowsInATablespace(t *testing.T) {
 	n.replaceEngine()
 	n.untilWithUpkeep("it reports the table", func(in model.Instance) bool { return len(in.Unreplicated) == 1 })
 }
+
+func TestLogicalSlotsAreReportedIfTheSearchForUnloggedRowsFails(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"wal_level": "logical"}})
+	n.bootstrap()
+	n.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
+	n.ask("alter function pg_catalog.right rename to hidden") // stands in for a timeout with very many tables
+	n.replaceEngine()
+	if in := n.until("it is the primary", func(in model.Instance) bool { return in.Writable }); len(in.Unreplicated) != 1 {
+		t.Errorf("got %q, want the slot", in.Unreplicated)
+	}
+}

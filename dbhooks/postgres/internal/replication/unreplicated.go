@@ -15,32 +15,35 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// unreplicated caches Instance.Unreplicated.
+// unreplicated caches Instance.Unreplicated. The slots are kept apart from the tables, whose check
+// can time out.
 type unreplicated struct {
+	slots, tables findings
+	due           time.Time
+}
+
+type findings struct {
 	found   []string
 	checked time.Time // when the check that found them began
-	due     time.Time
+}
+
+// record stores the result of a check, unless it failed or a later one has finished first.
+func (f *findings) record(began time.Time, found []string, err error) {
+	if err == nil && began.After(f.checked) {
+		f.found, f.checked = found, began
+	}
 }
 
 // forget drops the findings of a server that is no longer the primary.
 func (u *unreplicated) forget() {
-	u.found, u.due = nil, time.Time{}
+	u.slots.found, u.tables.found, u.due = nil, nil, time.Time{}
 }
 
 const reserveSlots = "the replication slots that keep the reserve of the major upgrade current"
 
 // forgetReserve drops the reserve's slots, which are gone. The next check may be minutes away.
 func (u *unreplicated) forgetReserve() {
-	u.found = slices.DeleteFunc(slices.Clone(u.found), func(what string) bool { return what == reserveSlots })
-}
-
-// record stores the result of a check, unless it failed or a later one has finished first. Slow
-// checks, as with very many tables, are repeated less often.
-func (u *unreplicated) record(began time.Time, found []string, err error) {
-	u.due = time.Now().Add(max(serverconf.RecheckInterval, min(100*time.Since(began), 5*time.Minute)))
-	if err == nil && began.After(u.checked) {
-		u.found, u.checked = found, began
-	}
+	u.slots.found = slices.DeleteFunc(slices.Clone(u.slots.found), func(what string) bool { return what == reserveSlots })
 }
 
 // unloggedQuery returns the databases in which an unlogged table has pages. It lists files, which
@@ -55,14 +58,26 @@ const unloggedQuery = `with roots (root) as (select 'base' union all
 
 // FindUnreplicated updates the list of what a switchover from this primary would lose. A limit of
 // zero allows any time.
-func (k *SlotKeeper) FindUnreplicated(ctx context.Context, c *session.Client, limit time.Duration) (err error) {
-	var found, databases []string
+func (k *SlotKeeper) FindUnreplicated(ctx context.Context, c *session.Client, limit time.Duration) error {
+	var databases []string
 	began := time.Now()
-	defer k.unreplicated.Update(func(u *unreplicated) { u.record(began, found, err) })
 	timeout := fmt.Sprintf("set local statement_timeout = %d;", limit.Milliseconds())
-	if err := c.Query(ctx, timeout+unloggedQuery, &databases); err != nil {
-		return fmt.Errorf("cannot look for unlogged tables: %w", err)
+	tablesErr := c.Query(ctx, timeout+unloggedQuery, &databases)
+	slots, slotsErr := k.unreplicatedSlots(ctx, c, limit)
+	k.unreplicated.Update(func(u *unreplicated) {
+		u.slots.record(began, slots, slotsErr)
+		u.tables.record(began, report.List("the rows of unlogged tables in database %s", databases), tablesErr)
+		// Slow checks, as with very many tables, are repeated less often.
+		u.due = time.Now().Add(max(serverconf.RecheckInterval, min(100*time.Since(began), 5*time.Minute)))
+	})
+	if tablesErr != nil {
+		return fmt.Errorf("cannot look for unlogged tables: %w", tablesErr)
 	}
+	return slotsErr
+}
+
+// unreplicatedSlots describes the logical replication slots that a switchover would leave behind.
+func (k *SlotKeeper) unreplicatedSlots(ctx context.Context, c *session.Client, limit time.Duration) (found []string, err error) {
 	all, err := c.Slots(ctx)
 	unsynced := k.unsyncedFailoverSlots(ctx, all, cmp.Or(limit, session.UpkeepTimeout))
 	wayBack := false
@@ -78,8 +93,7 @@ func (k *SlotKeeper) FindUnreplicated(ctx context.Context, c *session.Client, li
 	if wayBack {
 		found = append(found, reserveSlots)
 	}
-	found = append(found, report.List("the rows of unlogged tables in database %s", databases)...)
-	return err
+	return found, err
 }
 
 // unsyncedFailoverSlots returns the primary's failover slots that some streaming member is not
@@ -119,10 +133,13 @@ func (k *SlotKeeper) TendUnreplicated(ctx context.Context, c *session.Client, in
 
 // PrimeUnreplicated makes the first check, so that a new agent's first status is complete.
 func (k *SlotKeeper) PrimeUnreplicated(ctx context.Context, c *session.Client) {
-	if k.unreplicated.Load().due.IsZero() {
-		_ = k.FindUnreplicated(ctx, c, monitor.SlowTimeout) // Tend retries with more time
+	if k.unreplicated.Load().due.IsZero() && k.FindUnreplicated(ctx, c, monitor.SlowTimeout) != nil {
+		k.unreplicated.Update(func(u *unreplicated) { u.due = time.Now() }) // Tend has more time
 	}
 }
 
 // Unreplicated returns what a switchover from this primary would lose.
-func (k *SlotKeeper) Unreplicated() []string { return k.unreplicated.Load().found }
+func (k *SlotKeeper) Unreplicated() []string {
+	u := k.unreplicated.Load()
+	return slices.Concat(u.slots.found, u.tables.found)
+}
