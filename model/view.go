@@ -38,7 +38,7 @@ type NodeView struct {
 	Known bool `json:"known"`
 	// Contact is when it last responded, by the leader's clock.
 	Contact time.Time `json:"contact,omitzero"`
-	// Starting is when its agent last began to respond without having observed its services.
+	// Starting is when its agent first responded, after a restart, without a complete status.
 	Starting time.Time `json:"starting,omitzero"`
 	// Reachable reports that the last call returned a complete status.
 	Reachable bool `json:"reachable"`
@@ -51,6 +51,8 @@ type NodeView struct {
 	DownSince time.Time `json:"downSince,omitzero"`
 	// StoppedAt is when this leader last saw a service stop after it had loaded its data, or zero.
 	StoppedAt time.Time `json:"stoppedAt,omitzero"`
+	// TimedOut is when this leader last saw a running server cease to respond, or zero.
+	TimedOut time.Time `json:"timedOut,omitzero"`
 	// Returned is when the node last responded after a call had failed, or zero.
 	Returned time.Time `json:"returned,omitzero"`
 	// Moved is when this leader last saw progress in an Instance.Work, or zero.

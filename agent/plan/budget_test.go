@@ -42,13 +42,16 @@ func TestBudgetAdmit(t *testing.T) {
 		{"a drain counts against the budget", calm(3).open(model.OpDrain, "n3", nil), "n2", "db", repair, "maxUnavailable"},
 		{"a stop by an earlier leader counts against the budget", calm(3).open(model.OpStop, "n3", nil).neverReported("n3"), "n2", "db", repair, "maxUnavailable"},
 		{"a node stopped by a major upgrade counts against the budget", held, "n2", "db", update, "maxUnavailable"},
-		{"one timeout does not make a stop free", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Second), "n2", "db", update, "maxUnavailable"},
-		{"a hang does", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Minute), "n2", "db", update, ""},
+		{"one timeout does not make a stop free", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Second), "n2", "db", update, "failed to respond"},
+		{"nor does it skip the checks of a running server", calm(3).unresponsive("n2", time.Second), "n2", "db", request, "failed to respond"},
+		{"a hung server is free to stop", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Minute), "n2", "db", update, ""},
 		{"the primary is not stopped if its switchover would block commits", synchronous(2, 1), "n1", "db", request, "commits would block"},
 		{"a disconnected replica may stop if commits are already blocked", synchronous(3, 2).instance("n2", disconnected), "n2", "db", request, ""},
 		{"no replica stops while the primary's replicas are unknown", synchronous(3, 1).instance("n1", unobservable), "n2", "db", request, "cannot be queried"},
 
 		{"a recovery is not interrupted", recovering, "n1", "data", repair, "is starting"},
+		{"one timeout on a host that has been unhealthy is no hang", running(t).unresponsive("n1", time.Hour).
+			view("n1", func(v *model.NodeView) { v.TimedOut = t0 }), "n1", "data", update, "failed to respond"},
 		{"the only copy of the data is not stopped", singleCopy, "n2", "data", update, "the only copy"},
 		{"no service stops while a node group is being added", running(t).open(model.OpAddGroup, "n5", nil), "n6", "sql", update, "being added"},
 	} {

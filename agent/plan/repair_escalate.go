@@ -66,7 +66,7 @@ func escalate(
 		return replace, nil
 	case next.Code == "no-answer":
 		// A server that has not connected since its start may only be slow to load.
-		if min(r.stalledFor(), c.Elapsed(n.View.StoppedAt)) >= hungAfter && r.tried.Starts == 0 && r.mayRestart() {
+		if min(r.stalledFor(), c.Elapsed(n.View.TimedOut)) >= hungAfter && r.tried.Starts == 0 && r.mayRestart() {
 			return r.restart(), nil
 		}
 	case (next.Op == model.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&

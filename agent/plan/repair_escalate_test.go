@@ -47,7 +47,7 @@ func TestRepairTriesStrongerRemediesOnAFailingReplica(t *testing.T) {
 		{"the replica is not restarted without a primary", retried().silent("n1", time.Second), "", ""},
 		{"a hung replica is restarted", stuck().instance("n2", func(in *instance) { in.Running = false }), "stop n2", ""},
 		{"one timeout of a disconnected replica is no hang", stuck().instance("n2", func(in *instance) { in.Running = false }).
-			view("n2", func(v *model.NodeView) { v.StoppedAt = t0 }), "", ""},
+			view("n2", func(v *model.NodeView) { v.TimedOut = t0 }), "", ""},
 		{"start failures without data damage cause no clone", crashing(), "start n2", "cannot-start"},
 		{"a damaged stopped replica is rewound", damaged(crashing()).service("n2", rewinds), "rewind n2", ""},
 		{"a damaged stopped replica is cloned if it cannot be rewound", damaged(crashing()), clone + " force", ""},

@@ -345,7 +345,7 @@ func (r restore) followersToStop() (followers []upgrade.Node) {
 			continue
 		}
 		in := c.ServiceOn(n).Instance
-		pending := in.Running && in.Following != "" && in.Following == c.PrimaryService().Address
+		pending := (in.Running || c.MayOnlyBeSlow(n)) && in.Following != "" && in.Following == c.PrimaryService().Address
 		if last := c.Steps.Attempts(n.ID(), primary.Slot, model.OpStop, 0).Last(); last != nil &&
 			last.Rule == model.RuleRestore && last.Args.Epoch == primary.Epoch {
 			pending = last.Open()

@@ -128,8 +128,9 @@ func leastNeeded(c *facts.Cluster, among []model.Placement) facts.Placed {
 	weight := func(p facts.Placed) []int {
 		beside := func(o facts.Placed) bool { return o.Node == p.Node && o.ID != p.ID }
 		besideData := c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped })
+		host, member := c.Node(p.Node)
 		return []int{
-			layout.Number(p.Healthy() && c.State.Members[p.Node].Want != model.WantLeaving),
+			layout.Number((p.Healthy() || member && c.IsReportLate(host)) && host.Member.Want != model.WantLeaving),
 			layout.Number(!p.Traits.Arbitrates || !besideData), layout.Number(c.AnyPlaced(beside)), -p.ID,
 		}
 	}

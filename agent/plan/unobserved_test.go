@@ -42,6 +42,9 @@ func TestMissingReportAllowsNoDataLoss(t *testing.T) {
 		{"and an agent's start", promoting().silent("n3", 10*time.Second).starting("n3"), "", "standby-promotion"},
 		{"and one timeout", promoting().unresponsive("n3", time.Second), "", "standby-promotion"},
 		{"but not for a hung server", promoting().unresponsive("n3", 20*time.Second), "preflight n1 ", ""},
+		{"one timeout does not stop the last replica", calm(3).document(nodes(2)).unresponsive("n3", time.Second).
+			member("n3", func(m *model.Member) { m.Want = model.WantLeaving }).
+			instance("n2", func(in *instance) { in.Streaming = false }), "", "leave"},
 		{"a shutdown waits out a lost report", stopping(calm(3)).silent("n3", time.Second), "", "shutdown"},
 		{"a standby that has reported no position is kept", unknown("east:5432").view("n3", func(v *model.NodeView) {
 			v.Known, v.Status.Services = true, []model.ServiceStatus{{Instance: instance{Initialised: true}}}

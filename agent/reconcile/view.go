@@ -21,7 +21,7 @@ func updateView(v *model.View, p model.Primary, old model.NodeView, seen statusR
 	case seen.err != nil:
 		return withoutReport(old, seen.err.Error())
 	case slices.ContainsFunc(seen.status.Services, model.ServiceStatus.AwaitsObservation):
-		if old.Error != agentStarting { // an agent that never reports must not be awaited forever
+		if !old.Starting.After(old.Contact) { // an agent that never reports is not awaited forever
 			old.Starting = seen.at
 		}
 		return withoutReport(old, agentStarting)
@@ -32,7 +32,7 @@ func updateView(v *model.View, p model.Primary, old model.NodeView, seen statusR
 		now.Returned = seen.at
 	}
 	now.HealthySince = healthySince(old, seen)
-	now.Moved, now.StoppedAt = lastProgress(old, seen), lastStop(old, seen)
+	now.Moved, now.StoppedAt, now.TimedOut = lastProgress(old, seen), lastStop(old, seen), lastTimeout(old, seen)
 	v.Written = written(v.Written, p, old, seen)
 	now.StalledSince = stalledSince(old, seen, p, v.Written)
 	switch {
@@ -93,6 +93,16 @@ func lastStop(old model.NodeView, seen statusResult) time.Time {
 		}
 	}
 	return old.StoppedAt
+}
+
+// lastTimeout returns when one of the node's servers last ceased to respond without exiting.
+func lastTimeout(old model.NodeView, seen statusResult) time.Time {
+	for _, svc := range seen.status.Services {
+		if before, _ := old.Status.Service(svc.Slot); before.Instance.Running && svc.Up() && !svc.Instance.Running {
+			return seen.at
+		}
+	}
+	return old.TimedOut
 }
 
 // written returns the primary's position if seen shows the writable primary, and last otherwise.

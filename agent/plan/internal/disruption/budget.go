@@ -121,11 +121,15 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	if c.State.AwaitsReclone(node) { // a restore has superseded its data
 		return upgrade.Gate{}
 	}
+	n, _ := c.Node(node)
+	n = c.Unit(n, slot)
+	// Most checks, here and in the rules, let a server that looks down be stopped.
+	if purpose != Repair && c.MayOnlyBeSlow(n) && !b.isGoing(node, slot) {
+		return upgrade.Closed("no-answer", "the database on %s has just failed to respond, and may still be serving", n.Name())
+	}
 	if c.State.Topology != nil {
 		return b.admitPlaced(node, slot, purpose)
 	}
-	n, _ := c.Node(node)
-	n = c.Unit(n, slot)
 	nodes, taken := b.beside(n, purpose)
 	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !health.Serves(c, n) {
 		return gate

@@ -67,7 +67,7 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 			return upgrade.Closed("budget", "another service is being stopped or restarted")
 		}
 	}
-	if !p.Healthy() {
+	if !p.Healthy() && p.Status.Instance.Unobservable == "" {
 		return upgrade.Gate{}
 	}
 	if o, ok := peer(func(o facts.Placed) bool { return whyGroupsMustRun(o) != "" }); ok && p.Traits.Grouped {

@@ -64,7 +64,7 @@ func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
 // MayOnlyBeSlow reports whether a server on n has just failed to respond. One timeout shows it as
 // down, but proves nothing.
 func (c *Cluster) MayOnlyBeSlow(n upgrade.Node) bool {
-	return n.View.Reachable && c.Elapsed(Later(n.View.DownSince, n.View.StoppedAt)) < 2*ReportGrace &&
+	return n.View.Reachable && c.Elapsed(Later(n.View.DownSince, n.View.TimedOut)) < 2*ReportGrace &&
 		AnyService(n, func(svc model.ServiceStatus) bool { return svc.Up() && !svc.Instance.Running })
 }
 

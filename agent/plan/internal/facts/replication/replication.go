@@ -113,7 +113,7 @@ func WhyAllCopiesNeeded(c *facts.Cluster) string {
 // WhyLastReplica returns why the database of the leaving node n must keep running, or "": other
 // replicas exist, but none of them replicates from the primary yet.
 func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
-	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !facts.AllRunning(n) {
+	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !facts.AllRunning(n) && !c.MayOnlyBeSlow(n) {
 		return ""
 	}
 	for _, other := range c.Serving {
