@@ -62,8 +62,8 @@ type State struct {
 	// Written is a recent position of a primary with synchronous replicas. Unlike View.Written it
 	// survives a change of the leader. It requires FormatOperations.
 	Written Written `json:"written,omitzero"`
-	// Head is the position of an asynchronous primary when a replica last lagged by more than
-	// maxLagBytes, so that a later leader can enforce that limit. It requires FormatCauses.
+	// Head is a recent position of a primary without synchronous replicas, from which a later
+	// leader measures maxLagBytes. It requires FormatCauses.
 	Head Written `json:"head,omitzero"`
 	// Histories are the most recent histories before Primary.Before, oldest first.
 	Histories []string `json:"histories,omitempty"`

@@ -44,6 +44,8 @@ func TestBudgetAdmit(t *testing.T) {
 		{"a node stopped by a major upgrade counts against the budget", held, "n2", "db", update, "maxUnavailable"},
 		{"one timeout does not make a stop free", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Second), "n2", "db", update, "failed to respond"},
 		{"nor does it skip the checks of a running server", calm(3).unresponsive("n2", time.Second), "n2", "db", request, "failed to respond"},
+		{"a primary that has not come up is free to stop", calm(3).unresponsive("n1", time.Second).
+			instance("n1", func(in *model.Instance) { in.Writable = false }), "n1", "db", update, ""},
 		{"a hung server is free to stop", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Minute), "n2", "db", update, ""},
 		{"the primary is not stopped if its switchover would block commits", synchronous(2, 1), "n1", "db", request, "commits would block"},
 		{"a disconnected replica may stop if commits are already blocked", synchronous(3, 2).instance("n2", disconnected), "n2", "db", request, ""},

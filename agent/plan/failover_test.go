@@ -383,6 +383,13 @@ func TestFailoverElection(t *testing.T) {
 			x.s.Head, x.v.Written = model.Written{Epoch: 3, History: "h", Position: 81}, model.Written{}
 			return x
 		}(), "", "failover-candidate"},
+		{"and if the old primary was lost before its promotion", func() *sit {
+			x := watched(3).says("n1", "h", 81)
+			x.s.Ledger[len(x.s.Ledger)-1].Args.Epoch, x.s.Primary.History, x.s.Primary.Before = 3, "", "h"
+			x = all(fencedNow(x.failing(nil)).document(lag(10))).neverReported("n1")
+			x.v.Written = model.Written{}
+			return x
+		}(), "", "failover-candidate"},
 		{"an asynchronous replica is refused if durability is required", all(had(safe(3), 80).document(lag(10)).
 			document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
 			service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} })),

@@ -86,7 +86,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 			return "a rollout is updating " + other.Name()
 		case isBeingTornDown(c, other, proposed):
 			return other.Name() + " is leaving first"
-		case other.Member.Want != model.WantLeaving && other.Down != "" && n.Down == "":
+		case other.Member.Want != model.WantLeaving && other.Down != "" && (n.Down == "" || c.MayOnlyBeSlow(n)):
 			return other.Name() + " is unavailable: " + other.Down + "; repair it, or run `ferryman leave " +
 				other.Name() + "`"
 		}

@@ -27,35 +27,32 @@ func positionToRecord(s model.State, v model.View, now time.Time) *model.Written
 	return nil
 }
 
-// headToRecord returns the primary's position if State.Head is due for an update, or nil. While all
-// replicas keep up, nothing is recorded.
+// headToRecord returns the primary's position if State.Head is due for an update, or nil. It skips
+// advances of up to an eighth of maxLagBytes, because an idle Redis server advances too.
 func headToRecord(s model.State, v model.View, now time.Time) *model.Written {
 	last, seen := s.Head, v.Written
-	sameHistory := last.Epoch == seen.Epoch && last.History == seen.History
+	if s.Format < model.FormatCauses || s.Accepted == nil || seen.Epoch != s.Primary.Epoch || s.Switchover != nil {
+		return nil
+	}
+	if last.Epoch != seen.Epoch || last.History != seen.History {
+		last = model.Written{}
+	}
 	switch {
-	case s.Format < model.FormatCauses || seen.History == "" || seen.Epoch != s.Primary.Epoch || s.Switchover != nil:
-	case sameHistory && seen.Position < last.Position: // the primary has resumed further back
+	case seen.Position < last.Position: // the primary has resumed further back
 		return &seen
-	case sameHistory && (seen.Position == last.Position || now.Sub(last.At).Abs() < recordPositionEvery):
-	case s.Primary.SyncReplicas == 0 && anyReplicaLags(s, v):
+	case s.Primary.SyncReplicas > 0 || now.Sub(last.At).Abs() < recordPositionEvery:
+	case seen.Position > last.Position+uint64(allowedLag(s.Accepted.Document))/8:
 		return &seen
 	}
 	return nil
 }
 
-// anyReplicaLags reports whether a replica is not known to be within maxLagBytes of the primary.
-func anyReplicaLags(s model.State, v model.View) bool {
-	if s.Accepted == nil {
-		return false
+// allowedLag returns how much an automatic failover may lose.
+func allowedLag(doc model.Document) model.Bytes {
+	if doc.Database.Guarantees() > 0 {
+		return 0
 	}
-	limit := uint64(s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes)
-	for id, m := range s.Members {
-		svc, _ := v.Nodes[id].Status.Service(s.Primary.Slot)
-		if id != s.Primary.Node && len(m.Services) > 0 && svc.Instance.Position+limit < v.Written.Position {
-			return true
-		}
-	}
-	return false
+	return doc.WithDefaults().Database.Failover.MaxLagBytes
 }
 
 // settledPosition returns the highest position that a replica has reached; no later commit has been

@@ -38,29 +38,27 @@ func TestPositionIsRecordedPeriodically(t *testing.T) {
 	}
 }
 
-func TestHeadIsRecordedWhileAReplicaLags(t *testing.T) {
+func TestHeadIsRecordedPeriodically(t *testing.T) {
 	t.Parallel()
 	last := model.Written{Epoch: 3, History: "h", Position: 70, At: time.Unix(1e9, 0)}
 	for name, tt := range map[string]struct {
-		format           uint32
-		primary, replica uint64
-		after            time.Duration
-		want             bool
+		format     uint32
+		durability model.Durability
+		position   uint64
+		after      time.Duration
+		want       bool
 	}{
-		"beyond the limit":     {5, 90, 79, recordPositionEvery, true},
-		"within the limit":     {5, 90, 80, time.Hour, false},
-		"too soon":             {5, 90, 0, time.Second, false},
-		"no writes":            {5, 70, 0, time.Hour, false},
-		"resumed further back": {5, 60, 60, time.Second, true},
-		"older agents":         {4, 90, 0, time.Hour, false},
+		"due":                       {5, "", 81, recordPositionEvery, true},
+		"too soon":                  {5, "", 81, time.Second, false},
+		"hardly any writes":         {5, "", 80, time.Hour, false},
+		"none of which may be lost": {5, model.DurabilityRequired, 71, time.Hour, true},
+		"resumed further back":      {5, "", 60, time.Second, true},
+		"older agents":              {4, "", 90, time.Hour, false},
 	} {
-		s := model.State{Format: tt.format, Head: last, Primary: model.Primary{Epoch: 3}, Accepted: &model.Accepted{},
-			Members: map[model.NodeID]model.Member{"n2": {Services: []model.Service{{}}}, "n3": {Witness: true}}}
-		s.Accepted.Document.Database.Failover.MaxLagBytes = 10
-		replica := model.NodeStatus{Services: []model.ServiceStatus{{Instance: model.Instance{History: "h", Position: tt.replica}}}}
-		v := model.View{Written: last, Nodes: map[model.NodeID]model.NodeView{"n2": {Status: replica}}}
-		v.Written.Position = tt.primary
-		if got := headToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.primary {
+		s := model.State{Format: tt.format, Head: last, Primary: model.Primary{Epoch: 3}, Accepted: &model.Accepted{}}
+		db, v := &s.Accepted.Document.Database, model.View{Written: last}
+		db.Durability, db.Failover.MaxLagBytes, v.Written.Position = tt.durability, 80, tt.position
+		if got := headToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.position {
 			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)
 		}
 	}

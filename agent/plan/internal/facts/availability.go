@@ -62,10 +62,12 @@ func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
 }
 
 // MayOnlyBeSlow reports whether a server on n has just failed to respond. One timeout shows it as
-// down, but proves nothing.
+// down, but proves nothing. A primary that was not accepting writes is not waited for.
 func (c *Cluster) MayOnlyBeSlow(n upgrade.Node) bool {
 	return n.View.Reachable && c.Elapsed(Later(n.View.DownSince, n.View.TimedOut)) < 2*ReportGrace &&
-		AnyService(n, func(svc model.ServiceStatus) bool { return svc.Up() && !svc.Instance.Running })
+		AnyService(n, func(svc model.ServiceStatus) bool {
+			return svc.Up() && !svc.Instance.Running && (!n.Primary || svc.Instance.Writable)
+		})
 }
 
 // IsReportLate reports whether the agent or a server of n has not responded, but probably will.

@@ -19,7 +19,8 @@ func Serves(c *facts.Cluster, n upgrade.Node) bool {
 	if in, live := c.LiveInstance(n); live && in.Initialised && c.State.Primary.Node != "" && !c.PrimaryReachable() {
 		return true
 	}
-	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
+	return n.Down == "" || !n.View.Reachable || c.MayOnlyBeSlow(n) ||
+		n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
 }
 
 // RequestBegun reports whether a pending restart or reinit has taken the node out of service, which

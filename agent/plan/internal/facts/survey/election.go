@@ -91,7 +91,9 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 func primaryHead(c *facts.Cluster) uint64 {
 	p, in := c.State.Primary, c.PrimaryService().Instance
 	mayHaveData := in.Initialised || !c.View.Nodes[p.Node].Known
-	for _, w := range []model.Written{c.View.Written, c.State.Head} {
+	at, _ := c.Steps.ElectedAt()
+	elected := model.Written{Epoch: p.Epoch, History: at.History, Position: at.Position}
+	for _, w := range []model.Written{c.View.Written, c.State.Head, elected} {
 		if in.History == "" && mayHaveData && w.Epoch == p.Epoch {
 			in.History, in.Position = w.History, w.Position
 		}
