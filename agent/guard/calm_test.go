@@ -118,6 +118,9 @@ func TestExpiredLeaseFencesDatabaseInPlace(t *testing.T) {
 	if !guard.Fenced(p.spec.Dir, 1) || guard.Fenced(p.spec.Dir, 2) {
 		t.Error("the guard's file does not say that epoch 1 is fenced, and no other")
 	}
+	if guard.MayBeArmed(p.spec.Dir) {
+		t.Error("the guard's file still has a deadline")
+	}
 
 	// The database cannot be made writable without a new lease.
 	if err := p.Give(p.ctx, 1); !errors.Is(err, dbhooks.ErrFenced) {

@@ -241,3 +241,14 @@ func Fenced(dir string, epoch uint64) bool {
 	s, err := load(dir, boot)
 	return err == nil && !s.Armed && s.Fenced == epoch
 }
+
+// MayBeArmed reports whether the guard with the state in dir has a deadline, or that is unknown.
+// The guard need not be running.
+func MayBeArmed(dir string) bool {
+	boot, err := systemd.BootID()
+	if err != nil {
+		return true
+	}
+	s, err := load(dir, boot)
+	return err != nil || s.Armed
+}

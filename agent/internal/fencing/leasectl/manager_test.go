@@ -97,6 +97,20 @@ func TestHoldWaitsOnlyForAnEnforcedLease(t *testing.T) {
 	})
 }
 
+func TestNewAgentDoesNotKillAReplicaThatDoesNotRespond(t *testing.T) {
+	withManager(t, func(t *testing.T, f *fixture) {
+		must(t, f.units.Start(t.Context(), systemd.Unit{Name: "db", Exec: []string{"fakedb", "1.0"}}))
+		defer f.db.Kill()
+		f.db.Faults(dbfake.Faults{StatusError: "timeout"})
+		f.setState(deposed)
+		f.cfg.MayBeArmed = func() bool { return false }
+		err := f.fenceIfDeposed(t.Context())
+		if unit, _ := f.units.Status(t.Context(), "db"); !unit.Active || err != nil {
+			t.Errorf("the unit is active: %t (error %v)", unit.Active, err)
+		}
+	})
+}
+
 func TestFenceIfDeposed(t *testing.T) {
 	for _, tt := range []struct {
 		name         string
