@@ -30,10 +30,14 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 				return nil, nil
 			}
 		} else if why := survey.WhyNoFailoverCandidate(c); why != "" {
+			remedy := "fix the primary or a replica"
+			if svc := c.PrimaryService(); svc.Traits.TellsDown && svc.Up() && !svc.Instance.Running && !svc.Instance.DiskFailed {
+				remedy += " (a hung server is restarted once you kill its processes)"
+			}
 			return nil, wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
-				"promoted safely: %s; fix the primary, or accept possible data loss: stop it and run "+
+				"promoted safely: %s; %s, or accept possible data loss: stop it and run "+
 				"`ferryman failover NODE --primary-is-dead`",
-				n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why)
+				n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why, remedy)
 		}
 	}
 	if keepsRoleInTurn(c) {

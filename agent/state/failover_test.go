@@ -434,6 +434,11 @@ func TestSyncReplicaCountDuringStepsAndAfterFailover(t *testing.T) {
 			t.Errorf("%s: got %d synchronous replicas, want %d", what, got, tt.want)
 		}
 	}
+	for format, want := range map[uint32]uint64{model.FormatOperations: 0, model.FormatCauses: 1} {
+		if s.Format = format; told(model.OpSync, 0).LastEvent != s.LastEvent+want {
+			t.Errorf("format %d: want %d events for a lower count", format, want)
+		}
+	}
 	try(t, []row{{"the count is refused while a sync step runs", told(model.OpSync, 1), moves(replicas(2)), "operation 3 is still running and may change the number of synchronous replicas"}})
 }
 

@@ -67,8 +67,12 @@ func SetLease(tx *txn.Tx, next *model.Lease) error {
 				"the fencing watchdog (ferryman-guard)",
 			tx.Name(p.Node))
 	case next.Length != old.Length:
+		var delay string
+		if next.Length < old.Length && old.Length > model.MaxLeaseTTL && tx.State.Format >= model.FormatCauses {
+			delay = "; an automatic failover still waits for the longer lease, unless `ferryman switchover` ends it"
+		}
 		tx.Event("lease", model.EventLeaseChanged, p.Node, 0, false,
-			"the lease duration of primary %s changed from %s to %s", tx.Name(p.Node), old.Length, next.Length)
+			"the lease duration of primary %s changed from %s to %s%s", tx.Name(p.Node), old.Length, next.Length, delay)
 	}
 	lease := *next
 	if lease.Serial = tx.State.LastEvent; old != nil {

@@ -41,6 +41,10 @@ func ChangesSyncSet(tx *txn.Tx, st model.Step) bool {
 func AnticipateSyncChange(tx *txn.Tx, st model.Step) {
 	setting := st.Args.Sync
 	if setting != nil {
+		// Older agents record no event here, and all agents must number the events alike.
+		if st.Op == model.OpSync && setting.Replicas < tx.State.Primary.SyncReplicas && tx.State.Format >= model.FormatCauses {
+			announceSyncCount(tx, setting.Replicas)
+		}
 		tx.State.Primary.SyncReplicas = min(tx.State.Primary.SyncReplicas, setting.Replicas)
 	} else if st.Op == model.OpConfigure { // a parameter may turn synchronous replication off
 		tx.State.Primary.SyncReplicas = 0
@@ -69,9 +73,13 @@ func SetSyncReplicas(tx *txn.Tx, t model.Transition) error {
 		return err
 	}
 	tx.State.Primary.SyncReplicas = t.SyncReplicas
-	tx.Event("primary", model.EventSyncReplicasChanged, t.Node, 0, false,
-		"commits on %s %s", tx.Name(t.Node), describeSync(t.SyncReplicas))
+	announceSyncCount(tx, t.SyncReplicas)
 	return nil
+}
+
+func announceSyncCount(tx *txn.Tx, replicas int) {
+	node := tx.State.Primary.Node
+	tx.Event("primary", model.EventSyncReplicasChanged, node, 0, false, "commits on %s %s", tx.Name(node), describeSync(replicas))
 }
 
 func describeSync(replicas int) string {
