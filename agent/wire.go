@@ -36,7 +36,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		PreviousTTL: known.LeaseTTL, Name: cfg.Node.Name, Address: cfg.Node.Address,
 		DataDir: cfg.DataDir, BootID: n.bootID,
 		Clock: n.deps.Clock, Paused: n.paused, Changed: n.statusChanged, Loops: &n.loops, Log: log,
-		MayBeArmed: func() bool { return n.deps.Guard != nil || n.controller == nil || n.controller.MayBeArmed() },
+		IsArmed: func() bool { return n.deps.Guard != nil || n.controller == nil || n.controller.IsArmed() },
 	})
 	n.clusterInfo = &clusterinfo.Publisher{
 		Self: g.Self, Store: g.Store, Databases: cfg.All(), Services: n.services, SecretsDir: cfg.Backups.SecretsDir,

@@ -242,13 +242,13 @@ func Fenced(dir string, epoch uint64) bool {
 	return err == nil && !s.Armed && s.Fenced == epoch
 }
 
-// MayBeArmed reports whether the guard with the state in dir has a deadline, or that is unknown.
-// The guard need not be running.
-func MayBeArmed(dir string) bool {
+// IsArmed reports whether the guard with the state in dir has a deadline. The guard need not be
+// running. Like a new guard, it ignores an unreadable file.
+func IsArmed(dir string) bool {
 	boot, err := systemd.BootID()
 	if err != nil {
-		return true
+		return false
 	}
 	s, err := load(dir, boot)
-	return err != nil || s.Armed
+	return err == nil && s.Armed
 }

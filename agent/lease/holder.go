@@ -169,8 +169,8 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		defer cancel()
 		if err := h.releaseAndIdle(attempt, want.Soon); err != nil {
 			if ctx.Err() == nil {
-				h.setProblem(fmt.Sprintf("could not pass the primary lease to the fencing watchdog "+
-					"(ferryman-guard): %v", err))
+				h.setProblem(fmt.Sprintf("could not confirm that the fencing watchdog (ferryman-guard) "+
+					"is idle: %v", err))
 			}
 			return longest
 		}
@@ -268,12 +268,15 @@ func (h *Holder) requestGrant(ctx context.Context, epoch uint64, limit time.Dura
 // releaseAndIdle releases the lease, and then keeps the guard running if soon is set or else
 // dismisses it.
 func (h *Holder) releaseAndIdle(ctx context.Context, soon bool) error {
-	if err := h.release(ctx); err != nil {
-		return fmt.Errorf("the fencing watchdog may still fence the database when the previous primary "+
-			"lease expires: %w", err)
+	err := h.release(ctx)
+	if err != nil {
+		err = fmt.Errorf("if this node had the primary lease, the database will be fenced when it expires: %w", err)
 	}
-	if soon {
-		return h.cfg.Guard.Check(ctx)
+	switch {
+	case soon:
+		return cmp.Or(err, h.cfg.Guard.Check(ctx))
+	case err != nil:
+		return err
 	}
 	return h.cfg.Guard.Dismiss(ctx)
 }

@@ -144,10 +144,11 @@ const observeSelfFor = 10 * time.Second
 func (t *term) lookedAround(s model.State, now time.Time) bool {
 	for id := range s.Members {
 		v, limit := t.view.Nodes[id], lookFor(s)
-		if id == t.Self && v.Error == agentStarting {
+		starting := !v.Starting.IsZero()
+		if id == t.Self && starting {
 			limit = observeSelfFor
 		}
-		if !v.Known && (v.Error == "" || v.Error == agentStarting) && now.Sub(t.began) < limit {
+		if !v.Known && (v.Error == "" || starting) && now.Sub(t.began) < limit {
 			return false
 		}
 	}

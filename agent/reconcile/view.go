@@ -2,15 +2,13 @@ package reconcile
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman/model"
 )
 
 // This file derives the leader's view from the nodes' reports. The simulation shares it.
-
-// agentStarting is the NodeView.Error of a node whose report is not complete yet.
-const agentStarting = "the agent has just started and has not observed its database yet"
 
 // updateView returns the view of a node after a status call, and updates v.Written.
 //
@@ -24,7 +22,8 @@ func updateView(v *model.View, p model.Primary, old model.NodeView, seen statusR
 		if !old.Starting.After(old.Contact) { // an agent that never reports is not awaited forever
 			old.Starting = seen.at
 		}
-		return withoutReport(old, agentStarting)
+		why := append([]string{"the agent has started but has not observed its database yet"}, seen.status.Problems...)
+		return withoutReport(old, strings.Join(why, "; "))
 	}
 	now := old
 	now.Status, now.Known, now.Reachable, now.Error, now.Contact = seen.status, true, true, "", seen.at

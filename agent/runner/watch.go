@@ -206,6 +206,12 @@ func (w *watcher) query(
 	}
 	w.unitChecked = time.Now()
 	unit, problem = w.observeUnit(ctx)
+	if last.Reason == NotObserved { // the lease's renewal needs the unit, and the database may be slow
+		w.mu.Lock()
+		w.unit = unit
+		w.mu.Unlock()
+		w.publish()
+	}
 	// Ask again if the unit has stopped: the earlier reply would suggest a server outside the unit.
 	if !steady || in.Running && !unit.Active {
 		in, err = w.callStatus(ctx)
@@ -238,9 +244,12 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	if unit.Other = other; other != "" {
 		unit.Unfit = w.foreignServerWarning(other)
 	}
-	if w.isUnobservable(unit, err) {
+	switch {
+	case !w.unitKnown && w.instance.Reason == NotObserved && gaveNoAnswer(instance, err):
+		instance = w.instance // it would look stopped, and a hook would remove the virtual IP
+	case w.isUnobservable(unit, err):
 		instance = w.describeUnobservable(err)
-	} else {
+	default:
 		instance = w.interpret(instance, err)
 	}
 	// A stopped unit accepts no writes, even if the engine cannot confirm it. A timeout, however,
@@ -255,6 +264,10 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	w.instance, w.unit, w.problem, w.upstream = instance, unit, problem, w.upstream.after(unit, instance)
 	w.mu.Unlock()
 	w.r.journal.writeIfDue(time.Now())
+	w.publish()
+}
+
+func (w *watcher) publish() {
 	w.r.mu.Lock()
 	defer w.r.mu.Unlock()
 	w.r.publish()
@@ -291,12 +304,17 @@ func (w *watcher) describeUnobservable(err error) model.Instance {
 // stay valid. A brief stall must not clear them, and a hang must not make them permanent.
 const objectionLifetime = time.Minute
 
-// interpret turns the engine's reply into the status to publish. If the server did not respond,
-// which a missing version indicates, the last known state of its data is kept: otherwise an
-// existing database could look like an empty directory. w.mu is held.
+// gaveNoAnswer reports whether a status query failed. A server that responds reports its version.
+func gaveNoAnswer(i model.Instance, err error) bool {
+	return err != nil || i.Running && i.Version == ""
+}
+
+// interpret turns the engine's reply into the status to publish. If the server did not respond, the
+// last known state of its data is kept: otherwise an existing database could look like an empty
+// directory. w.mu is held.
 func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 	last := w.instance
-	if err != nil || i.Running && i.Version == "" {
+	if gaveNoAnswer(i, err) {
 		if time.Since(w.replied) >= objectionLifetime {
 			last.Blockers, last.CannotClone, last.Upkeep = i.Blockers, i.CannotClone, i.Upkeep
 			last.Refuses, last.MayAccept, last.CheckedNeeds = i.Refuses, i.MayAccept, i.CheckedNeeds

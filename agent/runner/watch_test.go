@@ -413,3 +413,45 @@ func TestStartTimeStaysBeforeLaterStepsAfterAClockStep(t *testing.T) {
 		}
 	})
 }
+
+// The lease is renewed only once the unit has been checked.
+func TestUnitIsCheckedBeforeASlowDatabaseResponds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		d := newHost(t).deps()
+		d.Services[0].Unfit = func(systemd.UnitStatus) string { return "" }
+		d.Services[0].Engine = silentEngine{d.Services[0].Engine}
+		a := run(t, d)
+		synctest.Wait()
+		if s := a.Status().Services[0]; s.Unit.Unfit != "" || !s.AwaitsObservation() {
+			t.Errorf("got %+v and %+v, want only the unit observed", s.Unit, s.Instance)
+		}
+	})
+}
+
+func TestServiceIsNotObservedIfNothingResponds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		d := newHost(t).deps()
+		d.Units, d.Services[0].Engine = silentUnits{d.Units}, silentEngine{d.Services[0].Engine}
+		a := run(t, d)
+		time.Sleep(time.Minute)
+		if s := a.Status().Services[0]; !s.AwaitsObservation() {
+			t.Errorf("got %+v, which looks like a stopped server", s.Instance)
+		}
+	})
+}
+
+type silentEngine struct{ dbhooks.Engine }
+
+func (silentEngine) Status(ctx context.Context) (model.Instance, error) {
+	<-ctx.Done()
+	return model.Instance{}, ctx.Err()
+}
+
+type silentUnits struct{ runner.Units }
+
+func (silentUnits) Status(ctx context.Context, _ string) (systemd.UnitStatus, error) {
+	<-ctx.Done()
+	return systemd.UnitStatus{}, ctx.Err()
+}

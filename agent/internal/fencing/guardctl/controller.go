@@ -250,8 +250,8 @@ func (c *Controller) Fenced(_ context.Context, epoch uint64) bool {
 	return guard.Fenced(c.spec.Dir, epoch)
 }
 
-// MayBeArmed reports whether the guard may still be enforcing a lease of this node.
-func (c *Controller) MayBeArmed() bool { return guard.MayBeArmed(c.spec.Dir) }
+// IsArmed reports whether the guard is enforcing a lease of this node.
+func (c *Controller) IsArmed() bool { return guard.IsArmed(c.spec.Dir) }
 
 // Disarm implements lease.Guard.
 func (c *Controller) Disarm(ctx context.Context) error {

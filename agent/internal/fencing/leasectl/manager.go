@@ -26,8 +26,8 @@ type Config struct {
 	Group  *peers.Group
 	Runner *runner.Runner
 	Guard  lease.Guard
-	// MayBeArmed reports whether the guard may still be enforcing a lease of this node.
-	MayBeArmed func() bool
+	// IsArmed reports whether the guard is enforcing a lease of this node.
+	IsArmed func() bool
 	// CanBePrimary is set if one of the node's services can become the primary.
 	CanBePrimary bool
 	// CaughtUp is set by the Manager once the state is as new as it was before the agent started.
@@ -177,12 +177,10 @@ func (m *Manager) fenceIfDeposed(ctx context.Context) error {
 	switch {
 	case !writable:
 		return nil
-	case err != nil && s.Primary.Lease == nil: // with manual failover, never fence on a guess
+	// Every agent gets here at its start, also beside a replica that is only slow. So only a node
+	// that has held a lease is fenced on a guess; for the others, the holder asks again.
+	case err != nil && (s.Primary.Lease == nil || !m.cfg.IsArmed()):
 		return fmt.Errorf("cannot determine whether the database accepts writes: %w", err)
-	case err != nil && !m.cfg.MayBeArmed():
-		// Every agent gets here at its start, also beside a replica that is only slow. Without a
-		// lease, only an operator can have made it writable; the leader fences it once that shows.
-		return nil
 	}
 	m.cfg.Log.Warn("the database is no longer the primary but may accept writes; fencing it", "error", err)
 	return m.cfg.Runner.Fence(ctx, s.Primary.Epoch)
