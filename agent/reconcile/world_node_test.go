@@ -165,7 +165,11 @@ func (w *world) run(n *simNode, st model.Step) {
 	w.slowDown(r)
 	sw := w.state.Switchover
 	blocksWrites := sw != nil && (st.Op == model.OpFence || st.Op == model.OpVerify && n.id == sw.To)
-	if blocksWrites && r.ends.Sub(w.now) >= w.doc.Rollout.WriteBudget.Std()*2/5 {
+	due := w.now
+	if st.After == 0 {
+		due = st.Since // the network may have dropped earlier requests
+	}
+	if blocksWrites && r.ends.Sub(due) >= w.doc.Rollout.WriteBudget.Std()*2/5 {
 		w.noteTrouble(n) // the host is so slow that its switchover may exceed the write budget
 	}
 	n.running[laneOf(st)] = r
