@@ -155,6 +155,34 @@ func TestSwitchoverIsBlockedIfCandidateDeniesPSYNC(t *testing.T) {
 	}
 }
 
+func TestReplicaCanBePromotedIfItsSourceDiesBeforeTheResync(t *testing.T) {
+	t.Parallel()
+	source, replica := newManaged(t), newManaged(t)
+	for _, m := range []*managed{source, replica} {
+		m.do(model.OpInitialise, model.Args{})
+		m.do(model.OpPromote, model.Args{Epoch: 1})
+		m.command("SET key " + m.cfg.Address)
+	}
+	replica.do(model.OpFence, model.Args{Epoch: 1})
+	source.command("CONFIG SET repl-diskless-sync yes")
+	source.command("CONFIG SET repl-diskless-sync-delay 600")
+	source.command("CONFIG SET shutdown-timeout 0")
+	cloned := make(chan error, 1)
+	go func() {
+		_, err := replica.Do(timeout(t), model.OpClone, model.Args{From: source.cfg.Address})
+		cloned <- err
+	}()
+	replica.await(func(in model.Instance) bool { return !in.Initialised })
+	source.stop()
+	if err := <-cloned; err == nil {
+		t.Fatal("the clone succeeded without its source")
+	}
+	replica.do(model.OpPromote, model.Args{Epoch: 2})
+	if got := replica.command("GET key"); got != replica.cfg.Address {
+		t.Errorf("got %q, want the replica's own value", got)
+	}
+}
+
 func TestForcedCloneReplacesAndPreservesData(t *testing.T) {
 	t.Parallel()
 	for _, stopped := range []bool{false, true} {

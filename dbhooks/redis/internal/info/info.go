@@ -123,17 +123,22 @@ func (in Fields) Holds(other Fields) bool {
 	return in.Contains(other.History(), other.Position()) && (other[Beyond] == "" || in.History() == other.History())
 }
 
-// HasData reports whether the server has keys or function libraries. INFO lists only databases that
-// contain keys.
+// HasData reports whether the server has keys or function libraries.
 func (in Fields) HasData() bool {
+	return len(in.KeyCounts()) > 0 || in.Number("number_of_libraries") > 0
+}
+
+// KeyCounts returns the field "keys=N" of each database. INFO lists only those that contain keys.
+func (in Fields) KeyCounts() map[string]string {
+	counts := map[string]string{}
 	for name, value := range in {
 		if n, ok := strings.CutPrefix(name, "db"); ok && strings.HasPrefix(value, "keys=") {
 			if _, err := strconv.Atoi(n); err == nil {
-				return true
+				counts[name], _, _ = strings.Cut(value, ",")
 			}
 		}
 	}
-	return in.Number("number_of_libraries") > 0
+	return counts
 }
 
 // OutOfMemory returns why the server, as a primary, rejects writes with OOM, or "".

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -124,7 +125,7 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 		// until both IDs match.
 		if in.History() != source.History() {
 			if source, err = m.dialer.Source(ctx, from); err != nil {
-				return false, "", err
+				return false, "", sourceError{err}
 			}
 		}
 		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d",
@@ -175,6 +176,7 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 			return model.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
 		}
 	}
+	usable := st.Initialised && in.HasData() && !args.Force
 	// The instance stays uninitialised until the resync is complete, even across a crash.
 	st.Initialised, st.Primary, st.RunID = false, false, in["run_id"]
 	if err := errors.Join(db.SaveState(st), m.dir.AOF.DeleteMarks()); err != nil {
@@ -183,6 +185,10 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 	m.preserved.Store(aside)
 	result, err := m.replicate(ctx, db, args.From, in)
 	result.SetAside = aside
+	if usable && errors.As(err, new(sourceError)) && stillHas(ctx, db, in) {
+		st.Initialised = true // without the source, these data may be all that an operator can promote
+		err = errors.Join(err, db.SaveState(st))
+	}
 	if err != nil {
 		return result, err
 	}
@@ -190,6 +196,18 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 	m.preserved.Store("")
 	st.Initialised = true
 	return result, db.SaveState(st)
+}
+
+// sourceError is a failure of the replication source during a resync.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
+
+// stillHas reports whether an unfinished resync has left the data as they were. Redis discards them
+// only when it begins to load the source's snapshot.
+func stillHas(ctx context.Context, db *local.Conn, was info.Fields) bool {
+	now, err := db.QueryInfo(ctx)
+	return err == nil && !now.Loading() && maps.Equal(now.KeyCounts(), was.KeyCounts())
 }
 
 // preservedEarlier returns where a failed clone preserved the data, if the process has since
