@@ -174,6 +174,15 @@ func TestFailoverReportsDataLoss(t *testing.T) {
 	}
 }
 
+func TestNewLeaderMeasuresDataLossFromTheRecordedPosition(t *testing.T) {
+	t.Parallel()
+	x := safe(3).says("n2", "h", 70).says("n3", "h", 70)
+	x.v.Written, x.s.Head = model.Written{}, model.Written{Epoch: 3, History: "h", Position: 75, At: t0}
+	if d := plan.Next(x.s, x.v, t0); len(d.Moves) != 1 || !strings.Contains(d.Moves[0].Reason, "5 positions that n1 wrote") {
+		t.Errorf("got %+v, want the amount of the loss", d.Moves)
+	}
+}
+
 // A leader that never saw the primary write reports a possible loss unless the answers rule it out.
 func TestUnobservedWritesAreReportedAsPossibleLoss(t *testing.T) {
 	t.Parallel()

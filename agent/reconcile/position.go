@@ -40,11 +40,25 @@ func headToRecord(s model.State, v model.View, now time.Time) *model.Written {
 	switch {
 	case seen.Position < last.Position: // the primary has resumed further back
 		return &seen
-	case s.Primary.SyncReplicas > 0 || now.Sub(last.At).Abs() < recordPositionEvery:
+	case s.Primary.SyncReplicas > 0:
+	case now.Sub(last.At).Abs() < recordPositionEvery && !hidesStall(s, v, last.Position):
 	case seen.Position > last.Position+uint64(allowedLag(s.Accepted.Document))/8:
 		return &seen
 	}
 	return nil
+}
+
+// hidesStall reports whether a stalled replica lags by more than the limit, but would not if its
+// lag were measured from head.
+func hidesStall(s model.State, v model.View, head uint64) bool {
+	for _, n := range v.Nodes {
+		if svc, _ := n.Status.Service(s.Primary.Slot); !n.StalledSince.IsZero() {
+			if most := svc.Instance.Position + uint64(allowedLag(s.Accepted.Document)); head <= most && most < v.Written.Position {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // allowedLag returns how much an automatic failover may lose.

@@ -50,6 +50,7 @@ func TestHeadIsRecordedPeriodically(t *testing.T) {
 	}{
 		"due":                       {5, "", 81, recordPositionEvery, true},
 		"too soon":                  {5, "", 81, time.Second, false},
+		"a stall exceeds the limit": {5, "", 151, time.Second, true},
 		"hardly any writes":         {5, "", 80, time.Hour, false},
 		"none of which may be lost": {5, model.DurabilityRequired, 71, time.Hour, true},
 		"resumed further back":      {5, "", 60, time.Second, true},
@@ -57,6 +58,8 @@ func TestHeadIsRecordedPeriodically(t *testing.T) {
 	} {
 		s := model.State{Format: tt.format, Head: last, Primary: model.Primary{Epoch: 3}, Accepted: &model.Accepted{}}
 		db, v := &s.Accepted.Document.Database, model.View{Written: last}
+		stalled := model.NodeStatus{Services: []model.ServiceStatus{{Instance: model.Instance{Position: 70}}}}
+		v.Nodes = map[model.NodeID]model.NodeView{"n2": {Status: stalled, StalledSince: last.At}}
 		db.Durability, db.Failover.MaxLagBytes, v.Written.Position = tt.durability, 80, tt.position
 		if got := headToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.position {
 			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)

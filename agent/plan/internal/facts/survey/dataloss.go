@@ -20,8 +20,10 @@ func (e Election) DataLoss(winner model.NodeID) string {
 	i := slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })
 	h := e.Answers[i]
 	var recorded string
-	if w := e.c.State.Written; positions.IsAhead(e.c, positions.InstanceAt(w.Place()), answered(h)) {
-		recorded = lossSince(e.c, w, h.Place())
+	for _, w := range []model.Written{e.c.State.Written, e.c.State.Head} {
+		if recorded == "" && positions.IsAhead(e.c, positions.InstanceAt(w.Place()), answered(h)) {
+			recorded = lossSince(e.c, w, h.Place())
+		}
 	}
 	return cmp.Or(
 		ObservedLoss(e.c, h.Place()),
