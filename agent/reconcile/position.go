@@ -41,7 +41,9 @@ func headToRecord(s model.State, v model.View, now time.Time) *model.Written {
 	case seen.Position < last.Position: // the primary has resumed further back
 		return &seen
 	case s.Primary.SyncReplicas > 0:
-	case now.Sub(last.At).Abs() < recordPositionEvery && !hidesStall(s, v, last.Position):
+	case hidesStall(s, v, last.Position):
+		return &seen
+	case now.Sub(last.At).Abs() < recordPositionEvery:
 	case seen.Position > last.Position+uint64(allowedLag(s.Accepted.Document))/8:
 		return &seen
 	}

@@ -155,9 +155,9 @@ func TestSwitchoverIsBlockedIfCandidateDeniesPSYNC(t *testing.T) {
 	}
 }
 
-func TestReplicaCanBePromotedIfItsSourceDiesBeforeTheResync(t *testing.T) {
-	t.Parallel()
-	source, replica := newManaged(t), newManaged(t)
+// interruptClone calls interrupt on the source of a clone that is waiting for its resync.
+func interruptClone(t *testing.T, interrupt func(*managed)) (source, replica *managed) {
+	source, replica = newManaged(t), newManaged(t)
 	for _, m := range []*managed{source, replica} {
 		m.do(model.OpInitialise, model.Args{})
 		m.do(model.OpPromote, model.Args{Epoch: 1})
@@ -172,11 +172,30 @@ func TestReplicaCanBePromotedIfItsSourceDiesBeforeTheResync(t *testing.T) {
 		_, err := replica.Do(timeout(t), model.OpClone, model.Args{From: source.cfg.Address})
 		cloned <- err
 	}()
-	replica.await(func(in model.Instance) bool { return !in.Initialised })
-	source.stop()
+	replica.await(func(in model.Instance) bool {
+		return !in.Initialised && strings.Contains(source.command("INFO replication"), "connected_slaves:1")
+	})
+	interrupt(source)
 	if err := <-cloned; err == nil {
 		t.Fatal("the clone succeeded without its source")
 	}
+	return source, replica
+}
+
+func TestRetriedClonePreservesTheDataOnce(t *testing.T) {
+	t.Parallel()
+	source, replica := interruptClone(t, func(m *managed) { m.command("CONFIG SET maxclients 1") })
+	source.command("CONFIG SET maxclients 100")
+	source.command("CONFIG SET repl-diskless-sync-delay 0")
+	result := replica.do(model.OpClone, model.Args{From: source.cfg.Address})
+	if in, err := replica.Status(t.Context()); err != nil || len(in.SetAside) != 1 || result.SetAside == "" {
+		t.Errorf("got the copies %v and %+v (error %v), want one", in.SetAside, result, err)
+	}
+}
+
+func TestReplicaCanBePromotedIfItsSourceDiesBeforeTheResync(t *testing.T) {
+	t.Parallel()
+	_, replica := interruptClone(t, func(m *managed) { m.stop() })
 	replica.do(model.OpPromote, model.Args{Epoch: 2})
 	if got := replica.command("GET key"); got != replica.cfg.Address {
 		t.Errorf("got %q, want the replica's own value", got)

@@ -159,18 +159,18 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 	if err != nil {
 		return model.Result{}, err
 	}
+	aside := m.preservedEarlier(st, in, args.From) // Redis may have finished that resync by itself
 	if args.Force {
 		if err := db.Detach(ctx); err != nil {
 			return model.Result{}, err
 		}
 		delete(in, info.Beyond) // preserve everything, not only the end of the AOF
-	} else if st.Initialised && !m.dir.CameUpEmpty(st, in) && source.Holds(in) {
+	} else if aside == "" && st.Initialised && !m.dir.CameUpEmpty(st, in) && source.Holds(in) {
 		return in.Result(), nil
 	}
 	if err := m.drift.AllowReads(ctx, db, in.HasData()); err != nil { // BGSAVE counts as a read
 		return model.Result{}, err
 	}
-	aside := m.preservedEarlier(st, in, args.From)
 	if aside == "" && in.HasData() {
 		if aside, err = m.persistence.Preserve(ctx, db, in, source); err != nil {
 			return model.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
@@ -193,7 +193,6 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 		return result, err
 	}
 	m.drift.ForgetWrites()
-	m.preserved.Store("")
 	st.Initialised = true
 	return result, db.SaveState(st)
 }
@@ -214,7 +213,7 @@ func stillHas(ctx context.Context, db *local.Conn, was info.Fields) bool {
 // received data only from the same source, or "". A copy for each attempt would fill the disk.
 func (m *Manager) preservedEarlier(st datadir.State, in info.Fields, from string) string {
 	path := m.preserved.Load()
-	same := !st.Initialised && st.RunID == in["run_id"] && in.Upstream() == from
+	same := st.RunID == in["run_id"] && in.Upstream() == from
 	if _, err := os.Stat(path); err != nil || !same || in.WritableReplica() {
 		return ""
 	}
@@ -237,5 +236,10 @@ func (m *Manager) PreserveFiles(ctx context.Context, from string) (model.Result,
 // Diverged returns why the last follow found diverged data, or "".
 func (m *Manager) Diverged() string { return m.diverged.Load() }
 
-// SetDiverged sets the result of Diverged.
-func (m *Manager) SetDiverged(why string) { m.diverged.Store(why) }
+// SetDiverged sets the result of Diverged. Once the data are in use again, the copy of an
+// unfinished clone no longer preserves them.
+func (m *Manager) SetDiverged(why string) {
+	if m.diverged.Store(why); why == "" {
+		m.preserved.Store("")
+	}
+}
