@@ -39,6 +39,9 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		health.RoleChangeBeforeUpdates(c) == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
+	case leadsToStop(next) && !n.Primary && positions.IsAheadOfPrimary(c, n):
+		return wait("no-primary", n.ID(), "the update of %s is waiting, because it has writes that the restarted "+
+			"primary lacks, and its own restart could lose them", n.Name())
 	case (next.Code == "catching-up" || next.Op == model.OpVerify) && isRunningReplica(c, n) &&
 		c.State.Primary.Epoch > 0 && c.State.Standby == nil && c.PrimaryReachable() && !c.PrimaryService().Up():
 		return wait("no-primary", n.ID(), "%s cannot catch up while the primary is down", n.Name())

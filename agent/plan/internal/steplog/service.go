@@ -271,6 +271,9 @@ func (l Log) StoppedByRollout(node model.NodeID, service string) bool {
 	start := l.lastDone(node, service, model.OpStart)
 	// Check the switch too, even an open one: a primary shut down by its fence has no stop step.
 	steps := []*model.Step{l.lastDone(node, service, model.OpStop), l.Attempts(node, service, model.OpSwitch, 0).Last()}
+	if stop := l.LastClosed(node, service, model.OpStop, 0); stop != nil && stop.Outcome.Status == model.StatusTimedOut {
+		steps = append(steps, stop) // only its report may have been lost
+	}
 	return slices.ContainsFunc(steps, func(st *model.Step) bool {
 		return st != nil && st.Rule == model.RuleUpgrade && (start == nil || start.ID < st.ID)
 	})
