@@ -31,6 +31,7 @@ type watcher struct {
 	output      outputError
 	unitChecked time.Time
 	unitKnown   bool
+	created     time.Time
 	// alive is the StartID of a server that has responded or that predates this agent. A server
 	// with another StartID accepts no writes, because only a server that has responded is promoted.
 	alive *string
@@ -84,7 +85,7 @@ const NotObserved = model.NotObserved
 
 func newWatcher(r *Runner, s Service) *watcher {
 	w := &watcher{
-		r: r, svc: s, wake: make(chan struct{}, 1), asks: make(chan chan struct{}),
+		r: r, svc: s, wake: make(chan struct{}, 1), asks: make(chan chan struct{}), created: time.Now(),
 		// Assume that an unobserved service has data, so that nothing overwrites it.
 		instance: model.Instance{Initialised: true, Reason: NotObserved},
 	}
@@ -219,6 +220,10 @@ func (w *watcher) query(
 	return unit, problem, in, err
 }
 
+// firstObservationLimit is how long a service stays unobserved if nothing responds. The leader
+// counts the node as unreachable meanwhile, and would replace its host after dead_after.
+const firstObservationLimit = 20 * time.Second
+
 // observe queries the unit and the database once, and publishes the result.
 func (w *watcher) observe(ctx context.Context, periodic bool) {
 	promotions := w.promotions.Load()
@@ -245,7 +250,8 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 		unit.Unfit = w.foreignServerWarning(other)
 	}
 	switch {
-	case !w.unitKnown && w.instance.Reason == NotObserved && gaveNoAnswer(instance, err):
+	case !w.unitKnown && w.instance.Reason == NotObserved && gaveNoAnswer(instance, err) &&
+		time.Since(w.created) < firstObservationLimit:
 		instance = w.instance // it would look stopped, and a hook would remove the virtual IP
 	case w.isUnobservable(unit, err):
 		instance = w.describeUnobservable(err)

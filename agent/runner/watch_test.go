@@ -435,9 +435,13 @@ func TestServiceIsNotObservedIfNothingResponds(t *testing.T) {
 		d := newHost(t).deps()
 		d.Units, d.Services[0].Engine = silentUnits{d.Units}, silentEngine{d.Services[0].Engine}
 		a := run(t, d)
-		time.Sleep(time.Minute)
+		time.Sleep(15 * time.Second)
 		if s := a.Status().Services[0]; !s.AwaitsObservation() {
 			t.Errorf("got %+v, which looks like a stopped server", s.Instance)
+		}
+		time.Sleep(15 * time.Second)
+		if a.Status().Services[0].AwaitsObservation() {
+			t.Error("the service is still unobserved, so the leader would take the host for dead")
 		}
 	})
 }

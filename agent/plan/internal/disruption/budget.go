@@ -125,7 +125,8 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	n = c.Unit(n, slot)
 	// Most checks, here and in the rules, let a server that looks down be stopped.
 	if purpose != Repair && c.MayOnlyBeSlow(n) && !b.isGoing(node, slot) {
-		return upgrade.Closed("no-answer", "the database on %s has just failed to respond, and may still be serving", n.Name())
+		return upgrade.Closed("no-answer", "the database on %s has just failed to respond, and may still be serving; "+
+			"it can be stopped once it responds, or has been silent for %s", n.Name(), 2*facts.ReportGrace)
 	}
 	if c.State.Topology != nil {
 		return b.admitPlaced(node, slot, purpose)
