@@ -117,15 +117,27 @@ func (l *load) setAccess(ctx context.Context, want access) (err error) {
 			err = l.client.EnterSingleUser(ctx, l.record.API)
 		}
 	}
-	for deadline := time.Now().Add(accessPatience); err == nil; wait.Sleep(ctx, 100*time.Millisecond) {
-		if err = l.observe(ctx); err == nil && l.access == want {
-			return nil
-		}
-		if err == nil && time.Now().After(deadline) {
+	if err == nil {
+		err = l.awaitAccess(ctx, want)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot enter or leave single user mode: %w", err)
+	}
+	return nil
+}
+
+// awaitAccess polls despite errors, because data nodes are shown as shutting down on their way into
+// single user mode.
+func (l *load) awaitAccess(ctx context.Context, want access) error {
+	for deadline := time.Now().Add(accessPatience); ; {
+		err := l.observe(ctx)
+		if err == nil && l.access != want {
 			err = fmt.Errorf("the data nodes %s", l.access)
 		}
+		if err == nil || time.Now().After(deadline) || !wait.Sleep(ctx, 100*time.Millisecond) {
+			return err
+		}
 	}
-	return fmt.Errorf("cannot enter or leave single user mode: %w", err)
 }
 
 func (l *load) enter(phase loadPhase) error {

@@ -71,6 +71,7 @@ func (s *State) answer(req Request) string {
 		return "start backup reply\nresult: Ok\nid: " + cmp.Or(req.Args["backupid"], "1") + "\n\n"
 	case "enter single user":
 		s.changeStates(mgm.Started, mgm.SingleUser)
+		s.entering = true
 		return result("enter single user reply", ok)
 	case "exit single user":
 		s.changeStates(mgm.SingleUser, mgm.Started)
@@ -92,6 +93,9 @@ func (s *State) status() string {
 		if n.State == mgm.NoContact || n.State == mgm.Unknown {
 			n.Group, n.Version = 0, 0
 		}
+		if s.entering && n.State == mgm.SingleUser { // see Ndbcntr::execSTOP_REQ
+			n.State = mgm.ShuttingDown
+		}
 		for _, field := range [][2]any{
 			{"type", n.Type}, {"status", n.State}, {"version", uint32(n.Version)},
 			{"startphase", n.StartPhase}, {"node_group", n.Group}, {"address", n.Address},
@@ -99,6 +103,7 @@ func (s *State) status() string {
 			fmt.Fprintf(&b, "node.%d.%s: %v\n", n.ID, field[0], field[1])
 		}
 	}
+	s.entering = false
 	return b.String() + "\n"
 }
 

@@ -39,6 +39,7 @@ type State struct {
 	// FailOnce names a command of RonDB that fails the next time, before it informs any process.
 	FailOnce string
 	port     int
+	entering bool         // single user mode has begun, but no status has been requested since
 	peers    map[int]Peer // where it may differ from the served configuration
 }
 
