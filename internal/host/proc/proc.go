@@ -123,9 +123,6 @@ func Title(pid int) string {
 	return ""
 }
 
-// Environ returns the initial environment of a process as "key=value" strings.
-func Environ(pid int) ([]string, error) { return read(pid, procfs.Proc.Environ) }
-
 // Cwd returns the working directory of a process, or [ErrGone] for a zombie.
 func Cwd(pid int) (string, error) { return readLink(pid, procfs.Proc.Cwd) }
 
