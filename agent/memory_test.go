@@ -211,6 +211,20 @@ func (l *line) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	return err
 }
 
+func (l *line) Reroute(ctx context.Context, req rpc.RenewRequest) error {
+	ctx = rpc.WithCaller(ctx, identity.Peer{Cluster: clusterID, Name: l.from.name})
+	_, err := call(ctx, l, "Reroute", req, func(ctx context.Context, b rpc.Peer) (bool, error) {
+		return true, b.(rpc.Rerouter).Reroute(ctx, req)
+	})
+	return err
+}
+
+func (l *line) ReachesPrimary(ctx context.Context) (bool, error) {
+	return call(ctx, l, "ReachesPrimary", nil, func(ctx context.Context, b rpc.Peer) (bool, error) {
+		return b.(rpc.Rerouter).ReachesPrimary(ctx)
+	})
+}
+
 func (l *line) Observe(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
 	return call(ctx, l, "Observe", req, func(ctx context.Context, b rpc.Peer) (model.Instance, error) {
 		return b.(rpc.Direct).Observe(ctx, req)

@@ -31,6 +31,7 @@ var (
 	_ rpc.Peer          = peerAPI{}
 	_ rpc.Direct        = peerAPI{}
 	_ rpc.BackupStreams = peerAPI{}
+	_ rpc.Rerouter      = peerAPI{}
 	_ rpc.Inviter       = peerAPI{}
 )
 

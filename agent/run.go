@@ -72,7 +72,7 @@ func (n *node) run(ctx context.Context) error {
 		stopServers()
 		return err
 	}
-	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
+	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader, n.lease.ReportFailedRenewals,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
 		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run, n.watchNames, n.watchHost,
 		n.secrets.Run)

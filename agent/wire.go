@@ -91,6 +91,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		Lease:  n.lease.Granter,
 		Wake:   n.wakeLoop,
 		Log:    log,
+
+		CheckSuccessor: n.lease.CheckSuccessor,
 	})
 
 	n.certificate = &certrenew.Renewer{

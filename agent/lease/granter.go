@@ -33,10 +33,10 @@ func (g *Granter) Lead() {
 	g.epoch, g.last, g.steady, g.began = 0, now, now, true
 }
 
-// Grant answers a renewal request. A majority of voters must have confirmed the caller's term after
-// the request arrived. read returns the committed epoch and lease length, or an error to refuse. It
-// runs under the same lock as View, so a View taken after a failover was committed includes every
-// grant.
+// Grant records a renewal request. The caller may send the result only if a majority of voters has
+// confirmed its term since the request arrived. read returns the committed epoch and lease length,
+// or an error to refuse. It runs under the same lock as View, so a View taken after a failover was
+// committed includes every grant.
 func (g *Granter) Grant(read func() (epoch uint64, length model.Duration, err error)) (model.Duration, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -46,6 +46,13 @@ func (g *Granter) Grant(read func() (epoch uint64, length model.Duration, err er
 	}
 	g.epoch, g.last = epoch, g.clock()
 	return length, nil
+}
+
+// Quiet returns the time since the last grant, or since the term or the epoch began.
+func (g *Granter) Quiet() time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.clock() - g.last
 }
 
 // Grantable returns the length of the lease that s allows node to hold in epoch, or a refusal.

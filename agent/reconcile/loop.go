@@ -114,6 +114,8 @@ type Config struct {
 	Hosts Hosts
 	// Lease is nil if the primary never holds a lease.
 	Lease Lease
+	// CheckSuccessor, if set, returns an error if a node must not become the leader now.
+	CheckSuccessor func(context.Context, model.NodeID) error
 	// Wake delivers hints that something may have changed.
 	Wake <-chan struct{}
 	Log  *slog.Logger

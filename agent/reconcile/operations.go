@@ -122,7 +122,10 @@ func (t *term) operation(ctx context.Context, op leaderStep) (err error) {
 		if st.Node != t.Self {
 			return nil
 		}
-		if err = t.checkReplicating(ctx, st.Args.To); err != nil {
+		if err = t.checkReplicating(ctx, st.Args.To); err == nil && t.CheckSuccessor != nil {
+			err = t.CheckSuccessor(ctx, st.Args.To)
+		}
+		if err != nil {
 			return err
 		}
 		if err = t.leader.Transfer(ctx, string(st.Args.To)); err == nil {

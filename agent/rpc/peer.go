@@ -60,6 +60,9 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 		optional = append(optional, handleQuery(s, callChallenge, d.Challenge), command(s, callConfirm, d.Confirm),
 			handle(s, callObserve, d.Observe))
 	}
+	if r, ok := b.(Rerouter); ok {
+		optional = append(optional, command(s, callReroute, r.Reroute), handleQuery(s, callReaches, r.ReachesPrimary))
+	}
 	if i, ok := b.(Inviter); ok {
 		optional = append(optional, handle(s, callInvite, i.Invite))
 	}

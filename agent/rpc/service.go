@@ -22,6 +22,8 @@ const (
 	callStatus       = "Status"
 	callRunStep      = "RunStep"
 	callRenew        = "Renew"
+	callReroute      = "Reroute"
+	callReaches      = "ReachesPrimary"
 	callChallenge    = "Challenge"
 	callConfirm      = "Confirm"
 	callObserve      = "Observe"

@@ -37,12 +37,13 @@ func TestPostgreSQLIsLinearizableUnderPartitions(t *testing.T) {
 
 	for _, s := range []partitionCase{
 		{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOver},
-		// The old primary keeps a synchronous replica, so only its fence stops its commits.
-		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
+		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, primaryStays},
 		{"the primary cannot receive", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOver},
 	} {
 		d.run(t, s.name, func(t *testing.T) { d.partition(t, s) })
 	}
+	// The old primary keeps its synchronous replicas, so only its fence stops its commits.
+	d.run(t, "the primary's agent accepts no connections", d.blockPrimaryAgent)
 	d.run(t, "the primary's host is lost", func(t *testing.T) { d.losePrimaryHost(t) })
 	d.run(t, "a switchover", func(t *testing.T) {
 		before := d.awaitFailoverReady(t)

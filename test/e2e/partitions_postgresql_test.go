@@ -56,7 +56,7 @@ func TestPostgreSQLPartialNetworkFaults(t *testing.T) {
 	}
 	const port = "ip daddr PRIMARY tcp dport 7001"
 	scenario("the primary's port is closed", []string{port}, false, func(t *testing.T, before model.Report) {
-		d.awaitFailover(t, before, false)
+		d.awaitFailover(t, before)
 	})
 	scenario("only new connections are dropped", []string{port + " tcp flags syn"}, false, func(t *testing.T, before model.Report) {
 		d.checkPrimaryStays(t, before, true, nil)
@@ -85,7 +85,7 @@ func TestPostgreSQLPartialNetworkFaults(t *testing.T) {
 		if t.Logf("%s", out); err != nil {
 			t.Fatal(err)
 		}
-		d.awaitFailover(t, before, false)
+		d.awaitFailover(t, before)
 	})
 	d.awaitFailoverReady(t)
 	d.CheckEpochs(t)
@@ -128,7 +128,7 @@ func (d *partitionTest) loseLeaseToPacketLoss(t *testing.T, before model.Report)
 		d.heal(t) // the old primary could now answer the survey
 		d.drop(t, packetLoss(address)...)
 	}
-	d.awaitFailover(t, before, false)
+	d.awaitFailover(t, before)
 	// Another node also wins if the old primary's answer merely comes late.
 	if r = d.await(t, "a report", harness.AnyReport); r.State.Primary.PassedOver != old.Node {
 		t.Errorf("the failover did not pass over %s\n%s", harness.PrimaryHost(before), harness.EventLog(r))

@@ -27,11 +27,12 @@ func TestNetworkPartitions(t *testing.T) {
 	d.run(t, "the primary's host is lost", func(t *testing.T) { d.losePrimaryHost(t) })
 	d.run(t, "the host of both the primary and the Raft leader is lost", d.losePrimaryAndLeader)
 	d.run(t, "the primary's network link goes down", d.unplugPrimary)
+	d.run(t, "the primary's agent accepts no connections", d.blockPrimaryAgent)
 	for _, s := range []partitionCase{
 		{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
-		{"the primary cannot send to the Raft leader", func(c hostRoles) []link { return from(c.primary, c.leader) }, failsOver},
-		{"the primary cannot receive from the Raft leader", func(c hostRoles) []link { return to(c.primary, c.leader) }, failsOver},
+		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, primaryStays},
+		{"the primary cannot send to the Raft leader", func(c hostRoles) []link { return from(c.primary, c.leader) }, primaryStays},
+		{"the primary cannot receive from the Raft leader", func(c hostRoles) []link { return to(c.primary, c.leader) }, primaryStays},
 		{"the primary cannot send", func(c hostRoles) []link { return from(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
 		{"the primary cannot receive", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
 		{"the Raft leader is isolated", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
@@ -66,7 +67,7 @@ func TestNetworkPartitionsWithRedis(t *testing.T) {
 	d.run(t, "all hosts are isolated", d.partitionAllHosts)
 	for _, s := range []partitionCase{
 		{"the primary is isolated", func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
-		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, failsOver},
+		{"the primary is partitioned from the Raft leader", func(c hostRoles) []link { return between(c.primary, c.leader) }, primaryStays},
 		{"the primary cannot send", func(c hostRoles) []link { return from(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
 		{"the primary cannot receive", func(c hostRoles) []link { return to(c.primary, c.leader, c.third) }, failsOverWithPreservedData},
 		{"the Raft leader is isolated", func(c hostRoles) []link { return between(c.leader, c.primary, c.third) }, primaryStays},
@@ -202,9 +203,9 @@ func (d *partitionTest) partition(t *testing.T, s partitionCase) time.Duration {
 		before, c := d.begin(t)
 		began := time.Now()
 		d.lan.cut(t, s.cut(c))
-		var effective bool
+		effective := true
 		if s.want >= failsOver {
-			effective = d.awaitFailover(t, before, s.want == failsOver)
+			d.awaitFailover(t, before)
 		} else {
 			effective = d.checkPrimaryStays(t, before, s.want == primaryStays, s.cut(c))
 		}
@@ -222,27 +223,30 @@ func (d *partitionTest) partition(t *testing.T, s partitionCase) time.Duration {
 	return 0
 }
 
-// awaitFailover waits for a new primary in the next epoch. If orNewLeader is set, a new Raft leader
-// also ends the wait. It reports whether there was a failover.
-func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLeader bool) bool {
+// blockPrimaryAgent lets the primary's agent call the others, but not be called. No Raft leader can
+// serve it, so it must not postpone the failover by asking for another.
+func (d *partitionTest) blockPrimaryAgent(t *testing.T) {
+	before, c := d.begin(t)
+	began := time.Now()
+	d.drop(t, "ip daddr "+d.address(c.primary)+" tcp dport 7000")
+	d.awaitFailover(t, before)
+	d.heal(t)
+	d.finish(t, before, began, false)
+}
+
+// awaitFailover waits for a new primary in the next epoch.
+func (d *partitionTest) awaitFailover(t *testing.T, before model.Report) {
 	t.Helper()
 	after := d.await(t, "another primary", func(r model.Report) error {
-		switch {
-		case r.State.Primary.Epoch > before.State.Primary.Epoch:
+		if r.State.Primary.Epoch > before.State.Primary.Epoch {
 			return d.WroteSince(r.State.Primary.Since)
-		case orNewLeader && r.State.Failover == nil && r.View.Self != before.View.Self:
-			return nil
 		}
 		return errors.New("the primary has not changed")
 	})
 	got := after.State.Primary
-	if orNewLeader && got.Node == before.State.Primary.Node && after.View.Self != before.View.Self {
-		return false // the new leader reaches the primary, so repeat the partition
-	}
 	if got.Epoch != before.State.Primary.Epoch+1 || got.Node == before.State.Primary.Node {
 		t.Errorf("%s is the primary of epoch %d, after %s of epoch %d\n%s", harness.PrimaryHost(after), got.Epoch, harness.PrimaryHost(before), before.State.Primary.Epoch, harness.EventLog(after))
 	}
-	return true
 }
 
 // checkPrimaryStays checks that the primary is unchanged after more than two lease periods. It
@@ -373,7 +377,7 @@ func (d *partitionTest) unplugPrimary(t *testing.T) {
 	before, c := d.begin(t)
 	began := time.Now()
 	d.plug(t, c.primary, false)
-	d.awaitFailover(t, before, false)
+	d.awaitFailover(t, before)
 	d.plug(t, c.primary, true)
 	d.faultCounts["link down"]++
 	d.finish(t, before, began, false)
@@ -386,7 +390,7 @@ func (d *partitionTest) losePrimaryHost(t *testing.T) time.Duration {
 	before, c := d.begin(t)
 	began := time.Now()
 	d.powerOff(t, c.primary)
-	d.awaitFailover(t, before, false)
+	d.awaitFailover(t, before)
 	d.powerOn(t, c.primary)
 	return d.finish(t, before, began, false)
 }
@@ -427,7 +431,7 @@ func (d *partitionTest) losePrimaryAndLeader(t *testing.T) {
 		}
 		d.powerOff(t, c.primary)
 		d.faultCounts["loss of primary and Raft leader"] += d.heal(t)
-		d.awaitFailover(t, before, false)
+		d.awaitFailover(t, before)
 		d.powerOn(t, c.primary)
 		d.finish(t, before, began, false)
 		return

@@ -43,8 +43,8 @@ func (s postgresCluster) losePrimaryHost(t *testing.T, rec *harness.Recorder) {
 }
 
 // losePrimaryWithLaggingStandby loses the primary while one standby lacks acknowledged writes. The
-// other standby must be promoted. The lagging one is not the Raft leader, because a primary that is
-// partitioned from the leader would lose its lease first.
+// other standby must be promoted. The lagging one is not the Raft leader, so that the partition
+// causes no election.
 func (s postgresCluster) losePrimaryWithLaggingStandby(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host, behind := harness.PrimaryHost(before), harness.Replicas(before)[0]

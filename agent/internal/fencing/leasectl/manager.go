@@ -56,11 +56,13 @@ type Manager struct {
 	cfg           Config
 	confirmations lease.Confirmations // received as the primary
 	promise       lease.Promise
+
+	failedRenewals chan rpc.RenewRequest
 }
 
-// New returns a Manager. The caller runs Holder.Run and ConfirmWithoutLeader.
+// New returns a Manager. The caller runs Holder.Run, ConfirmWithoutLeader and ReportFailedRenewals.
 func New(cfg Config) *Manager {
-	m := &Manager{cfg: cfg, Granter: lease.NewGranter(cfg.Clock)}
+	m := &Manager{cfg: cfg, Granter: lease.NewGranter(cfg.Clock), failedRenewals: make(chan rpc.RenewRequest, 1)}
 	m.Holder = lease.NewHolder(lease.Config{
 		Clock:       cfg.Clock,
 		Wanted:      m.wanted,

@@ -24,25 +24,36 @@ func (m *Manager) renew(ctx context.Context, epoch uint64) (model.Duration, erro
 	if !errors.As(err, &notLeader) {
 		return length, err
 	}
-	if notLeader.Leader.Address == "" {
+	length, err = m.askLeader(ctx, notLeader.Leader, epoch)
+	if err != nil && !errors.Is(err, model.ErrRefused) {
+		select {
+		case m.failedRenewals <- rpc.RenewRequest{Epoch: epoch}:
+		default:
+		}
+	}
+	return length, err
+}
+
+func (m *Manager) askLeader(ctx context.Context, leader rpc.Node, epoch uint64) (model.Duration, error) {
+	if leader.Address == "" {
 		return 0, errors.New("this node cannot reach a Raft leader; check the other agents and the network to them")
 	}
-	ctx, stop := m.untilNewLeader(ctx, string(notLeader.Leader.ID))
+	ctx, stop := m.untilNewLeader(ctx, string(leader.ID))
 	defer stop()
-	return m.ask(ctx, notLeader.Leader.Name, notLeader.Leader.Address, epoch)
+	return m.ask(ctx, leader.Name, leader.Address, epoch)
 }
 
 // askAllVoters requests the lease when this node cannot know which of them leads.
 func (m *Manager) askAllVoters(ctx context.Context, epoch uint64) (model.Duration, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := m.cfg.Group
-	others := slices.DeleteFunc(g.Voters(), func(id model.NodeID) bool { return id == g.Self })
+	others := m.otherVoters()
 	lengths, errs := make([]model.Duration, len(others)), make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, id := range others {
 		asking.Go(func() {
-			if lengths[i], errs[i] = m.ask(ctx, g.State().Members[id].Name, g.Raft.AddressOf(string(id)), epoch); errs[i] == nil {
+			name, address := m.nameAndAddress(id)
+			if lengths[i], errs[i] = m.ask(ctx, name, address, epoch); errs[i] == nil {
 				cancel()
 			}
 		})
@@ -54,6 +65,14 @@ func (m *Manager) askAllVoters(ctx context.Context, epoch uint64) (model.Duratio
 		}
 	}
 	return 0, errors.New("this node's Raft log hangs, and no other node granted the lease; check the disk of data_dir")
+}
+
+func (m *Manager) otherVoters() []model.NodeID {
+	return slices.DeleteFunc(m.cfg.Group.Voters(), func(id model.NodeID) bool { return id == m.cfg.Group.Self })
+}
+
+func (m *Manager) nameAndAddress(id model.NodeID) (name, address string) {
+	return m.cfg.Group.State().Members[id].Name, m.cfg.Group.Raft.AddressOf(string(id))
 }
 
 func (m *Manager) ask(ctx context.Context, name, address string, epoch uint64) (model.Duration, error) {
