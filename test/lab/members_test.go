@@ -155,7 +155,8 @@ func (m *membershipTest) upgradeFromRelease(t *testing.T, rec *harness.Recorder)
 func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	r := m.awaitHealthy(t)
 	stay := slices.DeleteFunc(harness.Names(r), func(n string) bool { return n == stolen })
-	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter })] // a non-voter, to keep the quorum
+	// To keep the quorum, the non-voter is away, unless the upgrade has left that role to n1.
+	away := stay[max(0, slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter }))]
 	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
 	if harness.PrimaryHost(r) == stolen {
 		if out, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(out, "run `ferryman switchover` first") {
