@@ -133,6 +133,8 @@ func (l *load) awaitAccess(ctx context.Context, want access) error {
 		err := l.observe(ctx)
 		if err == nil && l.access != want {
 			err = fmt.Errorf("the data nodes %s", l.access)
+		} else if err == nil && want == accessExclusive && l.anyDataNodeIs(mgm.ShuttingDown) {
+			err = fmt.Errorf("the data nodes %s", accessMixed)
 		}
 		if err == nil || time.Now().After(deadline) || !wait.Sleep(ctx, 100*time.Millisecond) {
 			return err
