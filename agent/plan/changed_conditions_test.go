@@ -45,6 +45,9 @@ func TestOpenUpdateInDegradedCluster(t *testing.T) {
 			calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
 				carrying(model.PartAgents, "n1").updatingFor("n1", time.Minute).silent("n2", time.Second).silent("n3", time.Second),
 			"end-passage n1 lost", ""},
+		{"the release is not blamed if the leadership cannot be transferred",
+			calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
+				carrying(model.PartAgents, "n1").updatingFor("n1", 20*time.Minute), "part agents halted", ""},
 		{"an engine that refuses the stop is waited for", refuses(time.Second), "", "passage"},
 		{"an update ends if the engine keeps refusing the stop", refuses(time.Minute), "end-passage n2 lost", ""},
 	})

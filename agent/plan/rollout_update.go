@@ -106,7 +106,8 @@ func (u nodeUpdate) advance(p *proposal) {
 	case u.r.StalledSince(progress) && !u.awaitsPrimary():
 		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, upgrade.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
-		if u.next().Switchover { // the release has not run here, so it is not to blame
+		// Before a switchover or a transfer, the release has not run here, so it is not to blame.
+		if next := u.next(); next.Switchover || next.Op == model.OpTransfer {
 			movePart(p, u.r, model.PartHalted, why)
 		} else {
 			failPart(c, p, u.r, why)

@@ -113,10 +113,13 @@ func (m *Manager) yieldLeadership(ctx context.Context, s model.State, to model.M
 	if err != nil {
 		return err
 	}
-	if to.Want != model.WantActive || commitsDependOn(s, g.Self) {
+	if to.Want != model.WantActive || commitsDependOn(s, g.Self) || m.Granter.Quiet() < ttl/4 {
 		return errFutileTransfer
 	}
-	applied := g.Raft.Status().Applied
+	applied, err := leadership.Barrier(ctx)
+	if err != nil {
+		return err
+	}
 	wait.Sleep(ctx, ttl/20) // if the network has just recovered, a renewal is on its way
 	// Raft commits nothing, not even a failover, while it waits for the new leader to catch up.
 	if status, err := m.statusOf(ctx, to.ID); err != nil || status.Applied < applied {
@@ -143,18 +146,26 @@ const reachTimeout = 2 * time.Second
 
 // ReachesPrimary implements rpc.Rerouter.
 func (m *Manager) ReachesPrimary(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
-	defer cancel()
-	_, err := m.statusOf(ctx, m.cfg.Group.State().Primary.Node)
-	return err == nil, nil
+	return m.reachesPrimary(ctx), nil
 }
 
-// CheckSuccessor returns an error if this leader renews the primary's lease, and the given node
+func (m *Manager) reachesPrimary(ctx context.Context) bool {
+	primary := m.cfg.Group.State().Primary.Node
+	if primary == m.cfg.Group.Self {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
+	defer cancel()
+	_, err := m.statusOf(ctx, primary)
+	return err == nil
+}
+
+// CheckSuccessor returns an error if this leader can renew the primary's lease, and the given node
 // could not.
 func (m *Manager) CheckSuccessor(ctx context.Context, id model.NodeID) error {
 	s := m.cfg.Group.State()
 	p := s.Primary
-	if p.Lease == nil || p.Node == id || s.Failover != nil || m.Granter.Quiet() >= p.Lease.Length.Std() {
+	if p.Lease == nil || p.Node == id || s.Failover != nil || !m.reachesPrimary(ctx) {
 		return nil
 	}
 	reaches := false
