@@ -114,6 +114,9 @@ func TestPartitionedPrimaryIsFencedAndReplaced(t *testing.T) {
 		l.requireNoLostWrites(after)
 		b, _ := old.backend()
 		s, _ := b.Status()
+		if !s.LeaseLapsed {
+			t.Error("the partitioned node does not report that its lease has lapsed")
+		}
 		if text := strings.Join(s.Problems, "; "); !strings.Contains(text, "expired") || !strings.Contains(text, "majority") {
 			t.Errorf("partitioned node reports %q, want an expired lease and advice", text)
 		}

@@ -27,7 +27,7 @@ func (n *node) collectStatus() model.NodeStatus {
 		st.Installed = n.pending.Latest()
 	}
 	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, model.NodeID(raft.LeaderID)
-	st.Lease = n.lease.Holder.GuardedStatus()
+	st.Lease, st.LeaseLapsed = n.lease.Holder.GuardedStatus(), n.lease.Holder.Lapsed()
 
 	st.Host = n.hostProbe.Latest()
 	addProblem := func(problem string) {

@@ -336,6 +336,9 @@ type NodeStatus struct {
 	Backup *BackupProgress `json:"backup,omitempty"`
 	// Lease is the primary's lease as this node holds it; nil while it holds none.
 	Lease *LeaseStatus `json:"lease,omitempty"`
+	// LeaseLapsed reports that the node's lease has expired recently, even if it has been regained.
+	// The leader cannot tell, because its grants may arrive late or not at all.
+	LeaseLapsed bool `json:"leaseLapsed,omitempty"`
 	// Paused reports that `ferryman pause` is in effect on this node.
 	Paused bool `json:"paused,omitempty"`
 	// Offer is the desired state in this node's source file, if it is newer than the accepted one.

@@ -113,6 +113,17 @@ func TestIsolatedPrimary(t *testing.T) {
 	}
 }
 
+func TestFailoverAfterALapsedLeaseBlamesTheLease(t *testing.T) {
+	t.Parallel()
+	for lapsed, want := range map[bool]model.FailoverCause{false: "", true: model.CauseLeaseExpired} {
+		x := watched(3).format(model.FormatCauses).instance("n1", func(in *instance) { in.Running, in.Healthy = false, false }).
+			down("n1", 10*time.Second).view("n1", func(v *model.NodeView) { v.Status.LeaseLapsed = lapsed })
+		if d := plan.Next(x.s, x.v, t0); len(d.Moves) != 1 || d.Moves[0].Kind != model.MoveBeginFailover || d.Moves[0].Cause != want {
+			t.Errorf("lapsed %v: got %+v, want a failover with the cause %q", lapsed, d.Moves, want)
+		}
+	}
+}
+
 func TestFailoverAvoidsOldPrimary(t *testing.T) {
 	t.Parallel()
 	// The old primary is fenced, and has been restarted with its unacknowledged commit.

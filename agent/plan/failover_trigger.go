@@ -48,6 +48,9 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 		return nil, wait("flapping", n.ID(), "the primary %s has failed (%s), but %s; find the cause, then "+
 			"run `ferryman failover` to allow the next one", n.Name(), failure, suspended)
 	}
+	if cause == "" && n.View.Status.LeaseLapsed {
+		cause = model.CauseLeaseExpired
+	}
 	if c.State.Format < model.FormatCauses {
 		cause = ""
 	}
