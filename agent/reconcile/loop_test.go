@@ -364,7 +364,8 @@ func TestReportBeforeTheFirstObservationCountsAsMissing(t *testing.T) {
 				for ; !ok || slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "observing" }); r, ok = loop.Report() {
 					time.Sleep(10 * time.Millisecond)
 				}
-				if got := time.Since(began).Truncate(time.Second); got != test.plans {
+				// The turn can come at the very end of a second, which polling would round up.
+				if got := r.Time.Sub(began).Truncate(time.Second); got != test.plans {
 					t.Errorf("the leader observed for %v, want %v", got, test.plans)
 				}
 				if v := r.View.Nodes[test.node]; v.Reachable != (test.observes <= test.plans) || len(v.Status.Services) > 0 || !v.Starting.Equal(began) {
