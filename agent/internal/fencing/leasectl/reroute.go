@@ -129,7 +129,7 @@ func (m *Manager) yieldLeadership(ctx context.Context, s model.State, to model.M
 		return errFutileTransfer
 	}
 	m.cfg.Log.Warn("the primary cannot reach this node to renew its lease, so the Raft leadership is being "+
-		"transferred; check the network between the two hosts", "to", to.Name)
+		"transferred; check the network between the two hosts", "primary", s.Members[s.Primary.Node].Name, "to", to.Name)
 	return leadership.Transfer(ctx, string(to.ID))
 }
 
