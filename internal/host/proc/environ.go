@@ -3,6 +3,7 @@ package proc
 import (
 	"bytes"
 	"errors"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -16,41 +17,54 @@ const execPatience = time.Second
 // Environ returns the initial environment of a process as "key=value" strings.
 func Environ(pid int) ([]string, error) { return read(pid, environ) }
 
-// environ repeats a read that overlaps an execve, which is empty or truncated without an error.
+// environ repeats a read that overlaps an execve, which is empty without an error.
 func environ(p procfs.Proc) ([]string, error) {
 	for deadline := time.Now().Add(execPatience); ; time.Sleep(100 * time.Microsecond) {
-		before, beforeErr := readImage(p.PID)
-		env, err := p.Environ()
-		after, afterErr := readImage(p.PID)
-		if err = errors.Join(err, beforeErr, afterErr); err != nil {
+		isLast := time.Now().After(deadline)
+		text, err := readAtOnce(path(p.PID, "environ"), 32<<10)
+		if err != nil {
 			return nil, err
+		} else if text != "" {
+			return strings.Split(strings.TrimSuffix(text, "\x00"), "\x00"), nil
 		}
-		if before == after && (!before.loading || len(env) > 0) {
-			return env, nil
-		}
-		if time.Now().After(deadline) {
+		if empty, err := hasNoEnviron(p.PID); empty || err != nil {
+			return nil, err
+		} else if isLast {
 			return nil, errors.New("its environment cannot be read while it is loading a program")
 		}
 	}
 }
 
-// An image identifies a loaded program by its addresses, which are random for each execve.
-type image struct {
-	code, stack string
-	loading     bool
+// readAtOnce reads a file with one system call. The kernel keeps a process's memory for the
+// duration of a call, whereas an execve between two calls looks like the end of the file.
+func readAtOnce(name string, sizeHint int) (string, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	buf := make([]byte, sizeHint)
+	n, err := f.Read(buf)
+	if err != nil && err != io.EOF {
+		return "", err
+	} else if n == len(buf) {
+		return readAtOnce(name, 4*sizeHint)
+	}
+	return string(buf[:n]), nil
 }
 
-func readImage(pid int) (image, error) {
-	const state, vsize, startcode, startstack = 3, 23, 26, 28 // see proc_pid_stat(5)
+// hasNoEnviron reports whether an empty environment is final.
+func hasNoEnviron(pid int) (bool, error) {
+	const state, vsize, startcode, envStart, envEnd = 3, 23, 26, 50, 51 // see proc_pid_stat(5)
 	text, err := os.ReadFile(path(pid, "stat"))
 	if err != nil {
-		return image{}, err
+		return false, err
 	}
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
-	if len(fields) <= startstack-state {
-		return image{}, errors.New("its stat file has too few fields")
+	if len(fields) <= envEnd-state {
+		return false, errors.New("its stat file has too few fields")
 	}
-	// The kernel sets startcode after the environment. Kernel threads and zombies have no vsize.
-	code := fields[startcode-state]
-	return image{code: code, stack: fields[startstack-state], loading: code == "0" && fields[vsize-state] != "0"}, nil
+	field := func(n int) string { return fields[n-state] }
+	// Kernel threads and zombies have no vsize. The kernel sets startcode after the environment.
+	return field(vsize) == "0" || field(startcode) != "0" && field(envStart) == field(envEnd), nil
 }
