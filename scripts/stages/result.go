@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -158,13 +159,28 @@ func (r *result) finish(err error, wantSubtest bool) {
 	}
 }
 
-// summarize returns the start of a test's own output, on one line.
+// messageStart matches the first line of what a test has logged with one call, or of a panic.
+var messageStart = regexp.MustCompile(`^( {4}\S+\.go:\d+:|panic:|fatal error:)`)
+
+// summarize returns the start of each of a test's last messages, on one line. The output does not
+// say which message is the error: progress precedes it, and diagnostics follow it.
 func summarize(output string) string {
-	var words []string
+	const maxMessages, maxLength = 10, 2000
+	var messages [][]string
 	for line := range strings.Lines(output) {
-		if f := strings.Fields(line); len(f) > 0 && f[0] != "===" && f[0] != "---" {
-			words = append(words, f...)
+		words := strings.Fields(line)
+		switch {
+		case len(words) == 0, words[0] == "===", words[0] == "---":
+		case len(messages) == 0, messageStart.MatchString(line):
+			messages = append(messages, words)
+		default:
+			messages[len(messages)-1] = append(messages[len(messages)-1], words...)
 		}
 	}
-	return fmt.Sprintf("%.1500s", strings.Join(words, " "))
+	messages = messages[max(0, len(messages)-maxMessages):]
+	starts := make([]string, len(messages))
+	for i, words := range messages {
+		starts[i] = fmt.Sprintf("%.*s", maxLength/len(messages), strings.Join(words, " "))
+	}
+	return strings.Join(starts, " ")
 }

@@ -93,10 +93,9 @@ func (s postgresCluster) bootstrap(t *testing.T, every, first, others string) {
 	}
 	hosts.Wait()
 	for i, h := range labHosts {
-		t.Logf("%s: %s", h, out[i])
-	}
-	if err := errors.Join(failed...); err != nil {
-		t.Fatal(err)
+		if failed[i] != nil {
+			t.Fatalf("%s: %v: %s", h, failed[i], out[i])
+		}
 	}
 	s.runInSrv(t, labHosts[0], first)
 	for _, h := range labHosts[1:] {
