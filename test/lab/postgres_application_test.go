@@ -28,6 +28,12 @@ func (s postgresCluster) loadSchema(t *testing.T, tables int) *generatedSchema {
 func (s postgresCluster) loadSchemaOn(t *testing.T, primary string, tables int) *generatedSchema {
 	t.Helper()
 	s.mustSQL(t, primary, "alter role postgres password '"+ownerPassword+"'") // the guides give it none
+	return s.createSchema(t, primary, tables)
+}
+
+// createSchema is like loadSchemaOn, for a server on which the role postgres has its password.
+func (s postgresCluster) createSchema(t *testing.T, primary string, tables int) *generatedSchema {
+	t.Helper()
 	g := &generatedSchema{cluster: s, source: schema.New(1, tables)}
 	g.commit(t, primary, g.source.Create())
 	return g

@@ -76,7 +76,7 @@ const toPrimary = "env PGPASSWORD='" + ownerPassword + "' PGUSER=postgres PGHOST
 // given size. It then starts the client and the visitor.
 func (m *majorTest) fill(t *testing.T, tables int) {
 	t.Helper()
-	m.tables = m.loadSchema(t, tables)
+	m.tables = m.createSchema(t, harness.PrimaryHost(m.currentReport(t)), tables)
 	m.run(t, "n1", toPrimary+`psql -Xq -vON_ERROR_STOP=1 -c "create tablespace ts location '/srv/ts'" \
 		-c 'create extension amcheck' -c 'create table acknowledged (n int primary key) tablespace ts'
 		`+toPrimary+"pgbench -iq --index-tablespace=ts")
