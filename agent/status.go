@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/internal/lifecycle/shutdown"
+	"ferryman/agent/internal/members/contacts"
 	"ferryman/agent/state"
 	"ferryman/model"
 )
@@ -27,7 +28,8 @@ func (n *node) collectStatus() model.NodeStatus {
 		st.Installed = n.pending.Latest()
 	}
 	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, model.NodeID(raft.LeaderID)
-	st.Lease, st.LeaseLapsed = n.lease.Holder.GuardedStatus(), n.lease.Holder.Lapsed()
+	st.Lease = n.lease.Holder.GuardedStatus()
+	st.LeaseLapsed = n.lease.Holder.Lapsed(contacts.LeaseTTL(n.group.State()))
 
 	st.Host = n.hostProbe.Latest()
 	addProblem := func(problem string) {

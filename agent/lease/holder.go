@@ -96,7 +96,7 @@ type Holder struct {
 	length   model.Duration
 	failing  string        // why the last renewal failed
 	ended    string        // why the lease expired; cleared when it is regained
-	lapsed   time.Duration // until when Lapsed is true
+	lapsed   time.Duration // when a lease last expired; zero if none has
 	moved    chan struct{} // closed and replaced when the above change
 
 	bypasses bypasses // guarded by mu
@@ -360,20 +360,21 @@ func (h *Holder) expire(epoch uint64, until time.Duration) bool {
 	h.ended = fmt.Sprintf("the primary lease of epoch %d expired (%s), so the database was fenced to "+
 		"prevent split brain; another node may have been promoted since, and otherwise writes resume when "+
 		"this node can reach a majority of the agents; check the network and run `ferryman status` on the other nodes", epoch, why)
-	h.lapsed = until + lapseMemory*h.length.Std()
+	h.lapsed = until
 	h.change(Wanted{}, 0, 0)
 	return true
 }
 
-// lapseMemory is for how many lease lengths an expiry is reported. It outlasts the leader's
+// lapseMemory is for how many times leaseTTL an expiry is reported. It outlasts the leader's
 // attempts to reopen the primary.
 const lapseMemory = 12
 
-// Lapsed reports whether a lease has expired recently.
-func (h *Holder) Lapsed() bool {
+// Lapsed reports whether a lease has expired recently. ttl is the configured length, since a grant
+// can be far longer.
+func (h *Holder) Lapsed(ttl model.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.cfg.Clock() < h.lapsed
+	return h.lapsed != 0 && h.cfg.Clock() < h.lapsed+lapseMemory*ttl.Std()
 }
 
 // change replaces the current lease and wakes waiters. h.mu is held.

@@ -311,6 +311,29 @@ func TestExpiredLeaseReportsCauseAndRemedy(t *testing.T) {
 	})
 }
 
+func TestLapseOfALongLeaseIsSoonForgotten(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const ttl, long = model.DefaultLeaseTTL, 15 * time.Minute
+		b := newBeside(t, wanted(long))
+		b.set(func() { b.grants = long })
+		h, _ := b.agent()
+		after(time.Second)
+		if h.Lapsed(ttl) {
+			t.Error("a lease that is held is reported as lapsed")
+		}
+		b.set(func() { b.grants = 0 })
+		for h.Status() != nil {
+			after(time.Second)
+		}
+		if !h.Lapsed(ttl) {
+			t.Error("the lapse is not reported")
+		}
+		if after(long); h.Lapsed(ttl) {
+			t.Errorf("the lapse is still reported after %s", long)
+		}
+	})
+}
+
 func TestRenewalIntervals(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
