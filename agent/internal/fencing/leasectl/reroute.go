@@ -20,6 +20,9 @@ import (
 // over the leadership. Relaying the renewals would not do: a leader that cannot see the primary's
 // database cannot replace it when it fails.
 
+// retriesPerLease divides leaseTTL into the interval at which a report is repeated.
+const retriesPerLease = 20
+
 // ReportFailedRenewals tells the other voters when a renewal fails, until ctx is done.
 func (m *Manager) ReportFailedRenewals(ctx context.Context) {
 	for {
@@ -40,7 +43,7 @@ func (m *Manager) reportToVoters(ctx context.Context, failed rpc.RenewRequest) {
 	var reporting sync.WaitGroup
 	for _, id := range m.otherVoters() {
 		reporting.Go(func() {
-			for again := true; again && m.Holder.Status() != nil; again = wait.Sleep(ctx, ttl/20) {
+			for again := true; again && m.Holder.Status() != nil; again = wait.Sleep(ctx, ttl/retriesPerLease) {
 				if peer, err := m.rerouter(id); err == nil && peer.Reroute(ctx, failed) == nil {
 					cancel()
 				}
@@ -113,24 +116,29 @@ func (m *Manager) yieldLeadership(ctx context.Context, s model.State, to model.M
 	if err != nil {
 		return err
 	}
-	if to.Want != model.WantActive || commitsDependOn(s, g.Self) || m.Granter.Quiet() < ttl/4 {
+	late, overdue, tooLate := ttl/4, ttl/3, s.Primary.Lease.Length.Std()*3/4
+	if to.Want != model.WantActive || commitsDependOn(s, g.Self) || m.Granter.Quiet() < late {
 		return errFutileTransfer
 	}
 	applied, err := leadership.Barrier(ctx)
 	if err != nil {
 		return err
 	}
-	wait.Sleep(ctx, ttl/20) // if the network has just recovered, a renewal is on its way
+	wait.Sleep(ctx, ttl/retriesPerLease) // if the network has just recovered, a renewal arrives
 	// Raft commits nothing, not even a failover, while it waits for the new leader to catch up.
 	if status, err := m.statusOf(ctx, to.ID); err != nil || status.Applied < applied {
 		return errFutileTransfer
 	}
-	if quiet := m.Granter.Quiet(); quiet < ttl/3 || quiet > s.Primary.Lease.Length.Std()*3/4 {
+	if quiet := m.Granter.Quiet(); quiet < overdue || quiet > tooLate {
 		return errFutileTransfer
 	}
 	m.cfg.Log.Warn("the primary cannot reach this node to renew its lease, so the Raft leadership is being "+
 		"transferred; check the network between the two hosts", "primary", s.Members[s.Primary.Node].Name, "to", to.Name)
-	return leadership.Transfer(ctx, string(to.ID))
+	if err = leadership.Transfer(ctx, string(to.ID)); err != nil && ctx.Err() == nil {
+		m.cfg.Log.Warn("cannot transfer the Raft leadership; the primary will be fenced unless it renews its "+
+			"lease in time", "to", to.Name, "error", err)
+	}
+	return err
 }
 
 // commitsDependOn reports whether commits block without a replica, although a failover could
