@@ -48,6 +48,10 @@ func TestOpenUpdateInDegradedCluster(t *testing.T) {
 		{"the release is not blamed if the leadership cannot be transferred",
 			calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
 				carrying(model.PartAgents, "n1").updatingFor("n1", 20*time.Minute), "part agents halted", ""},
+		{"an update that was halted before the transfer ends",
+			calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
+				carrying(model.PartAgents, "n1").updatingFor("n1", 20*time.Minute).
+				part(model.PartAgents, func(pp *progress) { pp.Status = model.PartHalted }), "end-passage n1 lost", "halted"},
 		{"an engine that refuses the stop is waited for", refuses(time.Second), "", "passage"},
 		{"an update ends if the engine keeps refusing the stop", refuses(time.Minute), "end-passage n2 lost", ""},
 	})

@@ -48,7 +48,8 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 // advanceUpdates advances the open node updates. Even while updates are on hold, it completes the
 // update of an agent that has restarted, because the host waits only briefly for that confirmation.
 // A halted rollout abandons its database updates, and the repair rule takes over. It also abandons
-// the update of a lost agent, which would keep its host from being replaced.
+// the update of a lost agent, which would keep its host from being replaced, and that of a leader
+// that has not stepped down, which would keep a primary's lease long.
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		switch agent := u.Part == model.PartAgents; {
@@ -56,7 +57,7 @@ func advanceUpdates(c *facts.Cluster, p *proposal) {
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
-		case u.r.Status == model.PartHalted && (!agent || c.IsOverdue(u.n)):
+		case u.r.Status == model.PartHalted && (!agent || c.IsOverdue(u.n) || u.next().Op == model.OpTransfer):
 			u.abandon(p, "the rollout is halted")
 		}
 	}
