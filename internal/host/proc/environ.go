@@ -15,19 +15,21 @@ import (
 const execPatience = time.Second
 
 // Environ returns the initial environment of a process as "key=value" strings.
-func Environ(pid int) ([]string, error) { return read(pid, environ) }
+func Environ(pid int) ([]string, error) {
+	return read(pid, func(procfs.Proc) ([]string, error) { return environ(pid, execPatience) })
+}
 
 // environ repeats a read that overlaps an execve, which is empty without an error.
-func environ(p procfs.Proc) ([]string, error) {
-	for deadline := time.Now().Add(execPatience); ; time.Sleep(100 * time.Microsecond) {
+func environ(pid int, patience time.Duration) ([]string, error) {
+	for deadline := time.Now().Add(patience); ; time.Sleep(100 * time.Microsecond) {
 		isLast := time.Now().After(deadline)
-		text, err := readAtOnce(path(p.PID, "environ"), 32<<10)
+		text, err := readAtOnce(path(pid, "environ"), 32<<10)
 		if err != nil {
 			return nil, err
 		} else if text != "" {
 			return strings.Split(strings.TrimSuffix(text, "\x00"), "\x00"), nil
 		}
-		if empty, err := hasNoEnviron(p.PID); empty || err != nil {
+		if empty, err := hasNoEnviron(pid); empty || err != nil {
 			return nil, err
 		} else if isLast {
 			return nil, errors.New("its environment cannot be read while it is loading a program")

@@ -2,10 +2,13 @@ package proc
 
 import (
 	"os/exec"
-	"slices"
 	"strings"
 	"testing"
+	"time"
 )
+
+// starved is how long a child may lack the CPU in the middle of an execve.
+const starved = time.Minute
 
 func TestEnvironIsCompleteDuringExec(t *testing.T) {
 	const again = `exec /bin/sh -c "$AGAIN"`
@@ -15,8 +18,9 @@ func TestEnvironIsCompleteDuringExec(t *testing.T) {
 		must(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() })
 		for range 500 {
-			env, err := Environ(cmd.Process.Pid)
-			if err != nil || !slices.Contains(env, cmd.Env[0]) || !slices.Contains(env, cmd.Env[1]) {
+			env, err := environ(cmd.Process.Pid, starved)
+			all := strings.Join(env, "") // bash briefly splits each entry at its equals sign
+			if err != nil || !strings.Contains(all, again) || strings.Count(all, "x") < padding {
 				t.Fatalf("got %.20q and %v, want the whole environment", env, err)
 			}
 		}
@@ -29,7 +33,7 @@ func TestEnvironMayBeEmpty(t *testing.T) {
 	cmd.Env = []string{}
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
-	if env, err := Environ(cmd.Process.Pid); len(env) > 0 || err != nil {
+	if env, err := environ(cmd.Process.Pid, starved); len(env) > 0 || err != nil {
 		t.Errorf("got %q and %v, want an empty environment", env, err)
 	}
 }
