@@ -111,6 +111,16 @@ func passing(jobs []job) (results []*result) {
 	return results
 }
 
+func TestEveryRotatingJobFitsBesideTheCore(t *testing.T) {
+	jobs, _ := realJobs(t)
+	always := slices.Clip(filter(jobs, func(j job) bool { return j.tier == core }))
+	for _, j := range filter(jobs, func(j job) bool { return j.tier == rotating }) {
+		if excess := estimate(append(always, j), maxParallel) - ciBudget; excess > 0 {
+			t.Errorf("%s and the core stages exceed the budget by %s; split the job", j.name, excess)
+		}
+	}
+}
+
 func TestRotationReachesEveryJobWithinTheBudget(t *testing.T) {
 	testflag.Slow(t)
 	jobs, _ := realJobs(t)

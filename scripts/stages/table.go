@@ -244,9 +244,11 @@ var table = []stage{
 		tests: "MigrationFromPatroniAndBack", needs: "patroni"},
 	// All scenarios together would fill a run, so the last letter of their names divides them.
 	{name: "PostgreSQL long scenarios 1", covers: postgresCode + agentCode, suite: postgresHosts,
-		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[a-m]$"},
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[a-ms]$"},
 	{name: "PostgreSQL long scenarios 2", covers: postgresCode + agentCode, suite: postgresHosts,
 		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^a-m]$"},
+	{name: "PostgreSQL long scenarios 3", covers: postgresCode + agentCode, suite: postgresHosts,
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^s]$"},
 	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
 		tests: "PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},
@@ -269,8 +271,8 @@ var table = []stage{
 		env:   "FERRYMAN_SEED=3 FERRYMAN_ACTIONS=all"},
 	{name: "PostgreSQL reserve", covers: majorCode, variants: [][2]string{{"17", "postgresql=17"}, {"18", "postgresql=18"}},
 		suite: suite{packages: "./dbhooks/postgres/internal/reserve", setup: "root", wrappers: asNobody, typicalLoad: 1}},
-	{name: "major upgrade loses hosts", covers: postgresCode + majorCode, suite: majorHosts,
-		tests: "MajorUpgradeSurvivesKillsOnHosts"},
+	{name: "major upgrade loses hosts", covers: postgresCode + majorCode, suite: majorHosts, split: true,
+		tests: "MajorUpgradeSurvivesKillsOnHosts MajorUpgradeLosesPrimaryHost"},
 
 	// NDB.
 	{name: "NDB protocol", covers: ndbCode + "mgm", suite: suite{packages: "./dbhooks/ndb/internal/mgm"}, needs: "ndb"},

@@ -213,8 +213,10 @@ var leaderCuts = []powerCut{
 	{"after end-passage", firstHost, "", toggleRelease},
 	{"begin transfer", leaderHost, "", toggleRelease},
 	{"end transfer", leaderHost, "", toggleRelease},
-	{"after part", firstHost, "", toggleRelease},
-	// Rollback.
+}
+
+var rollbackCuts = []powerCut{
+	{"after part", firstHost, "", toNewRelease}, // the later cases roll back to this release
 	{"about to roll back", firstHost, "", toCrashingRelease},
 	{"rolled back", firstHost, "", toCrashingRelease},
 	{"after part", firstHost, "", toCrashingRelease},
@@ -225,8 +227,11 @@ var leaderCuts = []powerCut{
 // A host loses power at each step of a node's update.
 func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) { runPowerCuts(t, nodeCuts) }
 
-// A host loses power at each decision of the Raft leader, and at each step of a rollback.
+// A host loses power at each decision of the Raft leader.
 func TestAgentRolloutSurvivesPowerLoss(t *testing.T) { runPowerCuts(t, leaderCuts) }
+
+// A host loses power at the end of a rollout, and at each step of a rollback.
+func TestAgentRollbackSurvivesPowerLoss(t *testing.T) { runPowerCuts(t, rollbackCuts) }
 
 // runPowerCuts turns off the host that is being updated, the primary's, or the Raft leader's. The
 // rollout must end with its usual result, and leave no partial files.

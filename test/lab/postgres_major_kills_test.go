@@ -69,9 +69,20 @@ const (
 	victimPrimaryHost  = "the primary's host"
 )
 
-// TestMajorUpgradeSurvivesKillsOnHosts upgrades and undoes under pgbench until each victim has been
-// killed in each phase. It verifies the data whenever the cluster has settled.
 func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
+	m := newLoadedPGDGTest(t)
+	m.runLoggingEvents(t, scenario{"kills", func(t *testing.T) { m.killInEachPhase(t, victimPrimaryAgent, victimLeaderHost) }})
+}
+
+func TestMajorUpgradeLosesPrimaryHost(t *testing.T) {
+	m := newLoadedPGDGTest(t)
+	m.runLoggingEvents(t, scenario{"kills", func(t *testing.T) { m.killInEachPhase(t, victimPrimaryHost) }},
+		scenario{"relocate and hand back", m.relocateLikePGDG})
+}
+
+// newLoadedPGDGTest returns a cluster with the layout of likePGDG, under pgbench.
+func newLoadedPGDGTest(t *testing.T) *majorTest {
+	t.Helper()
 	m := newMajorTest(t)
 	page := setupGuide(t, "New cluster")
 	m.bootstrap(t, strings.Replace(likePGDG, "ferryman setup", m.desiredStateScript("")+"ferryman setup", 1), page[1], page[2])
@@ -79,12 +90,14 @@ func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
 	m.fill(t, schema.DefaultTables)
 	m.run(t, "api", "systemd-run -q --unit=pgbench -p Restart=always -p RestartSec=300ms -p StartLimitIntervalSec=0 "+
 		toPrimary+"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
-	m.runLoggingEvents(t, scenario{"kills", m.killInEachPhase}, scenario{"relocate and hand back", m.relocateLikePGDG})
+	return m
 }
 
-func (m *majorTest) killInEachPhase(t *testing.T) {
+// killInEachPhase upgrades and undoes until each victim has been killed in each phase.
+func (m *majorTest) killInEachPhase(t *testing.T, victims ...string) {
+	t.Helper()
 	var pending []majorKill
-	for _, victim := range []string{victimPrimaryAgent, victimLeaderHost, victimPrimaryHost} {
+	for _, victim := range victims {
 		for _, phase := range []model.MajorPhase{model.MajorRehearsing, model.MajorPreparing,
 			model.MajorConverting, model.MajorFinishing, model.MajorUndoing} {
 			pending = append(pending, majorKill{phase, victim})
