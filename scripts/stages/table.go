@@ -272,7 +272,7 @@ var table = []stage{
 	{name: "PostgreSQL reserve", covers: majorCode, variants: [][2]string{{"17", "postgresql=17"}, {"18", "postgresql=18"}},
 		suite: suite{packages: "./dbhooks/postgres/internal/reserve", setup: "root", wrappers: asNobody, typicalLoad: 1}},
 	{name: "major upgrade loses hosts", covers: postgresCode + majorCode, suite: majorHosts, split: true,
-		tests: "MajorUpgradeSurvivesKillsOnHosts MajorUpgradeLosesPrimaryHost"},
+		tests: "MajorUpgradeLoses.*"},
 
 	// NDB.
 	{name: "NDB protocol", covers: ndbCode + "mgm", suite: suite{packages: "./dbhooks/ndb/internal/mgm"}, needs: "ndb"},

@@ -57,21 +57,20 @@ END
 ferryman setup
 `
 
-// majorKill is a fault in one phase of an upgrade.
-type majorKill struct {
-	phase  model.MajorPhase
-	victim string
-}
-
 const (
 	victimPrimaryAgent = "the primary's agent"
 	victimLeaderHost   = "the leader's host" // which runs a replica or the reserve
 	victimPrimaryHost  = "the primary's host"
 )
 
-func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
+func TestMajorUpgradeLosesPrimaryAgent(t *testing.T) {
 	m := newLoadedPGDGTest(t)
-	m.runLoggingEvents(t, scenario{"kills", func(t *testing.T) { m.killInEachPhase(t, victimPrimaryAgent, victimLeaderHost) }})
+	m.runLoggingEvents(t, scenario{"kills", func(t *testing.T) { m.killInEachPhase(t, victimPrimaryAgent) }})
+}
+
+func TestMajorUpgradeLosesLeaderHost(t *testing.T) {
+	m := newLoadedPGDGTest(t)
+	m.runLoggingEvents(t, scenario{"kills", func(t *testing.T) { m.killInEachPhase(t, victimLeaderHost) }})
 }
 
 func TestMajorUpgradeLosesPrimaryHost(t *testing.T) {
@@ -93,16 +92,11 @@ func newLoadedPGDGTest(t *testing.T) *majorTest {
 	return m
 }
 
-// killInEachPhase upgrades and undoes until each victim has been killed in each phase.
-func (m *majorTest) killInEachPhase(t *testing.T, victims ...string) {
-	t.Helper()
-	var pending []majorKill
-	for _, victim := range victims {
-		for _, phase := range []model.MajorPhase{model.MajorRehearsing, model.MajorPreparing,
-			model.MajorConverting, model.MajorFinishing, model.MajorUndoing} {
-			pending = append(pending, majorKill{phase, victim})
-		}
-	}
+// killInEachPhase upgrades and undoes until the victim has been killed in each phase. It verifies
+// the data whenever the cluster has settled.
+func (m *majorTest) killInEachPhase(t *testing.T, victim string) {
+	pending := []model.MajorPhase{model.MajorRehearsing, model.MajorPreparing, model.MajorConverting,
+		model.MajorFinishing, model.MajorUndoing}
 	m.run(t, "n1", "ferryman upgrade --no-wait "+m.next.number())
 	var lastHit time.Time // when the phase of the last kill began
 	for rests, acted := 0, m.currentReport(t).State.Major; ; {
@@ -114,7 +108,7 @@ func (m *majorTest) killInEachPhase(t *testing.T, victims ...string) {
 				return errors.New("no upgrade is known")
 			}
 			major := r.State.Major
-			due = slices.IndexFunc(pending, func(k majorKill) bool { return major.In(k.phase) })
+			due = slices.IndexFunc(pending, func(p model.MajorPhase) bool { return major.In(p) })
 			if due >= 0 && !major.Since.Equal(lastHit) && isMidway(r) {
 				return nil
 			}
@@ -126,7 +120,7 @@ func (m *majorTest) killInEachPhase(t *testing.T, victims ...string) {
 		})
 		if acted = r.State.Major; due >= 0 {
 			lastHit = acted.Since
-			m.kill(t, r, pending[due])
+			m.kill(t, r, victim)
 			pending = slices.Delete(pending, due, due+1)
 			continue
 		}
@@ -136,7 +130,7 @@ func (m *majorTest) killInEachPhase(t *testing.T, victims ...string) {
 			t.Fatalf("a loss was reported:\n%s", log)
 		}
 		if rests++; rests > 40 {
-			t.Fatalf("these kills were never applied: %v", pending)
+			t.Fatalf("these phases were never interrupted: %v", pending)
 		} else if len(pending) == 0 && acted.In(model.MajorReversible) {
 			return
 		}
@@ -152,14 +146,15 @@ func isMidway(r model.Report) bool {
 	})
 }
 
-func (m *majorTest) kill(t *testing.T, r model.Report, k majorKill) {
+func (m *majorTest) kill(t *testing.T, r model.Report, victim string) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
-	if k.victim == victimLeaderHost {
+	if victim == victimLeaderHost {
 		host = harness.NameOf(r, r.View.Self)
 	}
-	t.Logf("killing %s (%s) in phase %s; the reserve is %q", k.victim, host, k.phase, r.State.Members[r.State.Major.Reserve].Name)
-	if k.victim == victimPrimaryAgent {
+	t.Logf("killing %s (%s) in phase %s; the reserve is %q", victim, host, r.State.Major.Phase,
+		r.State.Members[r.State.Major.Reserve].Name)
+	if victim == victimPrimaryAgent {
 		m.run(t, host, "systemctl kill --kill-whom=main -s KILL ferryman")
 		return
 	}
