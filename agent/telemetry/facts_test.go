@@ -2,6 +2,7 @@ package telemetry_test
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -85,11 +86,29 @@ func TestDatabaseMetrics(t *testing.T) {
 	f.Status.Services[0].Instance.TLS = &model.TLSStatus{Ends: time.Unix(86400, 0), Unverified: true}
 	got := scrape(t, f)
 	for name, value := range map[string]string{
-		"warnings": "1", "disk_free_bytes": "5", "disk_size_bytes": "100",
+		"disk_free_bytes": "5", "disk_size_bytes": "100",
 		"certificate_expiry_timestamp_seconds": "86400", "replication_unverified": "1",
 	} {
 		if !regexp.MustCompile(`(?m)^ferryman_database_` + name + `\{.*\} ` + value + `$`).MatchString(got) {
 			t.Errorf("%s is not %s:\n%s", name, value, got)
+		}
+	}
+}
+
+func TestWarningsMetricCountsWhatStatusShows(t *testing.T) {
+	t.Parallel()
+	for name, in := range map[string]model.Instance{
+		"a difference":      {Differs: []string{"its collation version differs"}},
+		"a repeated cause":  {Incompatible: "it is damaged", Warnings: []string{"it is damaged"}},
+		"a lost slot":       {Detail: &model.Detail{Slots: []model.Slot{{Name: "cdc", Lost: true}}}},
+		"an abandoned slot": {Detail: &model.Detail{Slots: []model.Slot{{Name: "cdc", Keeps: 2 << 30}}}},
+		"failing archiving": {Detail: &model.Detail{Archive: &model.Archiving{Failed: now}}},
+	} {
+		f := facts()
+		f.Status.Services[0].Instance = in
+		got := regexp.MustCompile(`(?m)^ferryman_database_warnings\{.*`).FindString(scrape(t, f))
+		if !strings.HasSuffix(got, " 1") {
+			t.Errorf("%s: got %s, want 1", name, got)
 		}
 	}
 }

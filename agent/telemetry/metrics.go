@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 
@@ -33,7 +34,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 		return
 	}
 	p.own(f, g.self)
-	p.services(f.Status, f.Disks, g.self.Node, f.State.Major.IsReserve(g.self.ID))
+	p.services(f, g.self.Node, f.State.Major.IsReserve(g.self.ID))
 	if f.Report != nil {
 		p.led(*f.Report)
 	}
@@ -117,8 +118,8 @@ func (p *page) own(f Facts, self Self) {
 }
 
 // services adds the metrics of the local databases.
-func (p *page) services(s model.NodeStatus, disks map[string]*model.Disk, node string, reserve bool) {
-	for _, svc := range s.Services {
+func (p *page) services(f Facts, node string, reserve bool) {
+	for _, svc := range f.Status.Services {
 		if svc.Spare && !svc.Up() {
 			continue
 		}
@@ -137,8 +138,8 @@ func (p *page) services(s model.NodeStatus, disks map[string]*model.Disk, node s
 		p.of(node, "database_unobservable", "Whether the database is running but cannot be queried.",
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
-			float64(len(in.Warnings)+len(in.Differs))+truth(in.Incompatible != ""), "slot", slot)
-		p.storageAndTLS(in, disks[slot], node, slot)
+			float64(len(render.DatabaseWarnings(in, f.At))), "slot", slot)
+		p.storageAndTLS(in, f.Disks[slot], node, slot)
 		p.of(node, "database_epoch", "Epoch in which the database was last promoted or made a replica. "+
 			"The epoch increases with each new primary.", float64(in.Epoch), "slot", slot)
 		for _, role := range []model.Role{model.RolePrimary, model.RoleReplica} {

@@ -260,7 +260,8 @@ var folders = []struct {
 	{"agent/internal/yamlstruct", []string{"agent/text"}},
 	{"agent/config", []string{"model", "agent/hooks", "agent/internal/yamlstruct", "internal/engines/engine", "internal/engines/builtin", "internal/text/spelling"}},
 	{"agent/setup", []string{"model", "agent/config", "internal/engines/handback", "internal/engines/engine", "internal/engines/builtin"}},
-	{"agent/telemetry", []string{"model"}},
+	{"internal/text/render", []string{"model", "upgrade"}},
+	{"agent/telemetry", []string{"model", "internal/text/render"}},
 	{states + "txn", []string{"model", "internal/rules/operation"}},
 	{states + "primary", []string{"model", "upgrade", states + "txn", "internal/rules/operation"}},
 	{states + "backups", []string{
@@ -408,7 +409,6 @@ var folders = []struct {
 		"internal/text/redact",
 	}},
 
-	{"internal/text/render", []string{"model", "upgrade"}},
 	{"internal/fleet", []string{"model", "internal/text/render"}},
 	{"internal/fleet/fleetstore", []string{"model", "internal/fleet"}},
 	{"internal/fleet/dashboard", []string{"model", "internal/fleet", "internal/text/render"}},

@@ -1,24 +1,39 @@
 package render
 
-import "ferryman/model"
+import (
+	"time"
+
+	"ferryman/model"
+)
 
 // conditions returns what an engine reports for the operator's attention.
-func conditions(in model.Instance) (lines []text) {
+func conditions(in model.Instance, now time.Time) (lines []text) {
 	if in.LastError != "" {
 		lines = append(lines, text{"last error in the server log: " + model.Brief(in.LastError), red})
 	}
 	if in.Unobservable != "" {
 		lines = append(lines, text{because("the agent cannot query the database server", in.Unobservable), amber})
 	}
+	for _, warning := range DatabaseWarnings(in, now) {
+		lines = append(lines, text{warning, amber})
+	}
+	return lines
+}
+
+// DatabaseWarnings returns the warnings that the status shows for a database.
+func DatabaseWarnings(in model.Instance, now time.Time) (all []string) {
 	if in.Incompatible != "" {
-		lines = append(lines, text{"gets no reads, and is promoted only by name: " + in.Incompatible, amber})
+		all = append(all, "gets no reads, and is promoted only by name: "+in.Incompatible)
 	}
 	for _, warning := range in.Warnings {
 		if warning != in.Incompatible {
-			lines = append(lines, text{warning, amber})
+			all = append(all, warning)
 		}
 	}
-	return lines
+	for _, difference := range in.Differs {
+		all = append(all, "before a switchover: "+difference)
+	}
+	return append(all, DetailWarnings(in.Detail, now)...)
 }
 
 // schedule prints the scheduled switchover, if there is one.

@@ -43,7 +43,7 @@ func Local(w io.Writer, v LocalView, o Options) error {
 		p.line(text{"  " + pendingAgentRestart(v.Status), amber})
 	}
 	for _, s := range v.Status.Services {
-		for _, condition := range conditions(s.Instance) {
+		for _, condition := range conditions(s.Instance, v.Time) {
 			p.line(text{s: "  "}, condition)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"ferryman/model"
 )
@@ -99,8 +100,8 @@ func initOptions(d *model.Detail) string {
 	return d.Encoding + ", " + d.Locale
 }
 
-// detailWarnings returns the conditions in d that need an operator's attention.
-func (r report) detailWarnings(d *model.Detail) (all []string) {
+// DetailWarnings returns the conditions in d that need an operator's attention.
+func DetailWarnings(d *model.Detail, now time.Time) (all []string) {
 	if d == nil {
 		return nil
 	}
@@ -122,7 +123,7 @@ func (r report) detailWarnings(d *model.Detail) (all []string) {
 		}
 	}
 	if a := d.Archive; a != nil && !a.Failed.IsZero() {
-		add("WAL archiving is failing (file %s failed %s ago; %s pending): %s", a.File, r.ago(a.Failed),
+		add("WAL archiving is failing (file %s failed %s ago; %s pending): %s", a.File, age(now.Sub(a.Failed)),
 			files(a.Waiting), cmp.Or(model.Brief(a.Error), "see the server log"))
 	} else if a != nil && a.Waiting >= longBacklog {
 		add("%d WAL files are waiting to be archived; after a switchover, this node "+

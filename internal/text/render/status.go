@@ -306,14 +306,8 @@ func (r report) attention(p *page) {
 			if MajorNodeState(r.State, m.ID) != "" { // a replica logs that the primary was stopped
 				svc.Instance.LastError = ""
 			}
-			for _, condition := range conditions(svc.Instance) {
+			for _, condition := range conditions(svc.Instance, r.Time) {
 				add(condition.style, m.Name, condition.s)
-			}
-			for _, what := range svc.Instance.Differs {
-				add(amber, m.Name, "before a switchover: "+what)
-			}
-			for _, warning := range r.detailWarnings(svc.Instance.Detail) {
-				add(amber, m.Name, warning)
 			}
 		}
 		if aside := r.preserved(r.View.Nodes[m.ID].Status); aside != "" {

@@ -96,6 +96,9 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 		for _, warning := range svc.Instance.Warnings {
 			add("health", "on %s: %s", warning)
 		}
+		for _, warning := range render.DetailWarnings(svc.Instance.Detail, r.Time) {
+			r.add("health", "see `ferryman status`", "on %s: %s", name, render.PrintableLine(warning))
+		}
 		for _, advice := range svc.Instance.Advice {
 			add("settings", "on %s: %s", advice)
 		}

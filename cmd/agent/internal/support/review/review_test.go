@@ -81,6 +81,17 @@ func TestReviewIncludesProblemsReportedByNodes(t *testing.T) {
 	}
 }
 
+func TestAbandonedSlotIsReported(t *testing.T) {
+	r := cluster("a", "b", "c")
+	v := r.View.Nodes["n2"]
+	detail := &model.Detail{Slots: []model.Slot{{Name: "cdc", Keeps: 2 << 30}}}
+	v.Status.Services = []model.ServiceStatus{{Instance: model.Instance{Detail: detail}}}
+	r.View.Nodes["n2"] = v
+	if found := Cluster(r); !strings.Contains(fmt.Sprint(found), "on n2: inactive replication slot cdc") {
+		t.Errorf("got %+v", found)
+	}
+}
+
 func TestManagedCertificates(t *testing.T) {
 	r, issuer := cluster("a", "b", "c"), model.Fingerprint("ca")
 	r.State.Accepted.Document.Database.TLS.Managed = true
