@@ -56,7 +56,7 @@ func TestUnusableParametersAreRejected(t *testing.T) {
 		{"shared_preload_libraries", "pg_stat_statements, nope", `"nope"`},
 		{"session_preload_libraries", "nope", `"nope"`},
 		{"max_connections", "2", "superuser_reserved_connections"},
-		{"shared_buffers", "7TB", "this host or container has"},
+		{"shared_buffers", "7TB", "its host, container or unit allows"},
 		{"ssl", "on", "server.crt"},
 		{"max_wal_senders", "0", "at least 5"},
 		{"log_statement", "some", "ddl"},

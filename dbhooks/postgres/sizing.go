@@ -65,7 +65,8 @@ func adviseOnSize(sharedBuffers string, memory model.Bytes) []string {
 		return nil
 	}
 	sized := sizeFor(memory, 0, 0)
-	return []string{fmt.Sprintf("shared_buffers has its default of 128MB on a host with %s; ferryman desired set "+
+	return []string{fmt.Sprintf("shared_buffers has its default of 128MB, although the server may use %s; "+
+		"unless it shares that memory, run ferryman desired set "+
 		"database.parameters.shared_buffers=%s database.parameters.effective_cache_size=%s",
 		memory.Human(), sized["shared_buffers"], sized["effective_cache_size"])}
 }

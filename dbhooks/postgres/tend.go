@@ -136,7 +136,7 @@ func (e *Engine) tendServer(
 	if in.Started != e.upkeep.advisedAt {
 		if now, failed := c.Settings(ctx, []string{"shared_buffers"}); failed == nil {
 			e.upkeep.advisedAt = in.Started
-			e.advice.Store(adviseOnSize(now["shared_buffers"], model.Bytes(proc.MemoryLimit())))
+			e.advice.Store(adviseOnSize(now["shared_buffers"], model.Bytes(proc.MemoryLimitOf(p.Pid))))
 		}
 	}
 	if time.Since(e.upkeep.audited) >= serverconf.RecheckInterval {

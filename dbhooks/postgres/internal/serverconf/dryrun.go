@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/internal/host/child"
 	"ferryman/internal/host/proc"
@@ -138,14 +139,22 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 		return ""
 	}
 	has := model.Bytes(host.Totalram) * model.Bytes(host.Unit) >> 20
-	if limit := proc.MemoryLimit(); limit > 0 && lacksHugePages(hugePagePools) { // a container's limit excludes those
+	if limit := t.memoryLimit(); limit > 0 && lacksHugePages(hugePagePools) { // the limit excludes those
 		has = min(has, model.Bytes(limit>>20))
 	}
 	if model.Bytes(megabytes) > has {
-		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host or container "+
-			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
+		return fmt.Sprintf("the server would need %d MiB of shared memory, but its host, container or "+
+			"unit allows %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}
 	return ""
+}
+
+// memoryLimit returns the limit of the running server, or else that of the host.
+func (t *Trial) memoryLimit() uint64 {
+	if p, _ := postmaster.Find(t.data); p != nil {
+		return proc.MemoryLimitOf(p.Pid)
+	}
+	return proc.MemoryLimit()
 }
 
 // blame prefixes a message that quotes a missing library or file, but names no parameter, with the
