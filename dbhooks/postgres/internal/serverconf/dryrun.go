@@ -144,7 +144,8 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 	}
 	if model.Bytes(megabytes) > has {
 		return fmt.Sprintf("the server would need %d MiB of shared memory, but its host, container or "+
-			"unit allows %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
+			"unit allows %d MiB of RAM; lower shared_buffers or max_connections, or raise any MemoryMax "+
+			"of its unit or slice", megabytes, has)
 	}
 	return ""
 }
