@@ -79,6 +79,7 @@ func TestMajorUpgradeGuide(t *testing.T) {
 	g.visitor.Add(harness.PgBouncer(addressOf("n1") + ":6432"))
 	g.visitor.AwaitAll(t)
 	g.awaitBackups(t, "the first backup", hasBackup)
+	g.keepVerifying(t, "15", "17")
 	g.run(t, "n1", "systemd-run -q --unit=pgbench "+toPrimary+"PGHOST=n1 PGPORT=6432 PGCONNECT_TIMEOUT=60 "+
 		"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
 	g.runLoggingEvents(t,

@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"ferryman/internal/wait"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
@@ -49,7 +47,8 @@ func TestProductionGuide(t *testing.T) {
 	s, all := &productionTest{labCluster: newLabCluster(t), caFile: filepath.Join(t.TempDir(), "ca.pem")}, labHosts
 	s.logUnitsOnFailure(t)
 	create := productionPage(t, "On each host")
-	s.installPackages(t, create[0])
+	// The images have pgBackRest, so it is removed unless the guide asks for it.
+	s.installPackages(t, "apt-mark auto pgbackrest\n"+create[0]+"\napt-mark showauto pgbackrest | xargs -r dpkg -r")
 	labHosts = without(all, spareHost)
 	t.Cleanup(func() { labHosts = all })
 	s.run(t, "n1", "install -d -o postgres /shared/backups")
@@ -57,7 +56,7 @@ func TestProductionGuide(t *testing.T) {
 	s.run(t, "n2", quickRollouts)
 	s.mustFail(t, "n2", "ferryman backups enable /shared/backups/missing", "does not exist") // and publishes nothing
 	s.mustFail(t, "n2", "ferryman backups enable /var/lib/ferryman", "not shared")
-	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
+	s.runClusterCommands(t)
 	s.awaitCleanReview(t)
 	s.awaitOutputOnAll(t, localPsql+"'show shared_buffers'", "512MB")
 	s.awaitVerifiedReplication(t)
@@ -74,9 +73,38 @@ func TestProductionGuide(t *testing.T) {
 	defer stop()
 	runScenarios(t,
 		scenario{"repeated commands", s.repeatCommands}, scenario{"an aborted change", s.abortChange},
-		scenario{"HAProxy", s.connectThroughHAProxy},
+		scenario{"too much memory", s.refuseMemory}, scenario{"HAProxy", s.connectThroughHAProxy},
 		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
 		scenario{"other certificates and back", s.changeIssuer}, scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
+}
+
+// runClusterCommands runs the guide's commands for the cluster, whose hosts have an access rule of
+// the operator's.
+func (s *productionTest) runClusterCommands(t *testing.T) {
+	t.Helper()
+	const addRule = "echo 'host reports analyst 10.9.0.0/16 scram-sha-256' | tee -a /etc/postgresql/*/main/pg_hba.conf"
+	const otherRules = localPsql + `"select type, database, user_name, address, netmask, auth_method from pg_hba_file_rules ` +
+		`where not user_name && '{shop,ferryman}' order by line_number"`
+	s.run(t, "n3", addRule)
+	s.mustFail(t, "n2", "ferryman app create shop", "pg_hba.conf differs")
+	s.onEach(t, addRule, "n1", "n2")
+	before := s.run(t, "n1", otherRules)
+
+	commands := strings.TrimSpace(productionPage(t, "On any one host")[0])
+	if n := strings.Count(commands, "\n") + 1; n > 5 {
+		t.Errorf("the guide has %d commands for the cluster, but the README promises five", n)
+	}
+	s.runBlock(t, "n2", "trap 'cat messages' EXIT; exec 2>messages\n"+commands+"\ngrep -q 'KEEP A COPY' messages")
+	s.awaitOutputOnAll(t, otherRules, before)
+}
+
+// refuseMemory checks shared_buffers against the limits of the host and of the database's slice.
+func (s *productionTest) refuseMemory(t *testing.T) {
+	const set, limit = "ferryman desired set database.parameters.shared_buffers=", "systemctl set-property system-postgresql.slice MemoryMax="
+	s.mustFail(t, "n1", set+"3GB", "shared memory")
+	s.run(t, "n3", limit+"900M")
+	s.mustFail(t, "n1", set+"1GB", "shared memory", "900 MiB")
+	s.run(t, "n3", limit+"infinity")
 }
 
 // awaitVerifiedReplication waits until every replica streams from a source that it has verified.
@@ -97,14 +125,7 @@ func (s *productionTest) trust(t *testing.T, authorities string) {
 func (s *productionTest) exec(ctx context.Context, url, sql string) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	config, err := pgconn.ParseConfig(url)
-	if err != nil {
-		return err
-	}
-	config.LookupFunc = func(_ context.Context, host string) ([]string, error) { // the clients have no DNS
-		return []string{strings.Replace(host, "n", "10.77.0.1", 1)}, nil
-	}
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := connectByName(ctx, url)
 	if err != nil {
 		return err
 	}
@@ -185,7 +206,6 @@ func (s *productionTest) repeatCommands(t *testing.T) {
 
 // abortChange checks that no later command repeats an aborted change without saying so.
 func (s *productionTest) abortChange(t *testing.T) {
-	s.mustFail(t, "n1", "ferryman desired set database.parameters.shared_buffers=3GB", "shared memory")
 	s.ferryman(t, "n1", "freeze")
 	s.mustFail(t, "n1", "ferryman app create hr --network 10.1.0.0/16 --timeout 10s", "ferryman unfreeze")
 	s.ferryman(t, "n1", "unfreeze")
