@@ -296,8 +296,12 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			}
 		}
 	}
+	coversOld := best.Node == s.Failover.From || s.Format >= FormatCauses && best.Rank > 0 &&
+		slices.ContainsFunc(survey[i:], func(h Held) bool {
+			return h.Node == s.Failover.From && h.History == best.History && len(h.Blockers) == 0
+		})
 	switch {
-	case best.Node == s.Failover.From && alike == len(holders) && s.Format >= FormatOperations:
+	case coversOld && alike == len(holders) && s.Format >= FormatOperations:
 		return "" // whatever the old primary has lost, no other copy has it
 	case best.Rank == 0:
 		return fmt.Sprintf("%s has data from %s, but the primary was writing on %s",

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -30,7 +31,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"possible data loss: the primary %s is resuming writes from %s, but had reached %s "+
 				"(seen at %s); the writes in between may be MISSING",
 			n.Name(), kept, written.Place(), facts.Clock(written.At)))
-	} else if held := primary.Before; held != nil && held.History == c.State.Primary.History &&
+	} else if held := primary.Before; held != nil && held.History == cmp.Or(c.State.Primary.History, c.State.Primary.Before) &&
 		written.Epoch != c.State.Primary.Epoch && held.Position > kept.Position {
 		// A new leader has not seen the history that a crash has undone, but the node's agent has.
 		reportReplicaAhead(c, p, model.Loss{Node: n.ID(), Held: *held, Kept: kept}, n.ID(), c.Now)
@@ -65,12 +66,13 @@ func isBefore(c *facts.Cluster, kept, written model.Place) bool {
 // replica's agent remembers only a few such positions.
 func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primary := c.PrimaryService().Instance
+	history := cmp.Or(primary.History, c.State.Primary.History) // a crashed server may report none
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable && c.State.Unmanaged == nil
 	for _, n := range c.Nodes {
 		in := c.ServiceOn(n).Instance
-		if standby := c.State.Standby; standby != nil {
+		if c.State.Standby != nil {
 			// Once a node follows the source, its positions are no longer this cluster's.
-			if in = health.StandbyInstance(n); in.Epoch == 0 || in.Epoch >= standby.Epoch {
+			if in = health.StandbyInstance(n); !health.PredatesStandby(c, in) {
 				continue
 			}
 		}
@@ -81,10 +83,12 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 		if in.Before != nil {
 			places = append(append(places, *in.Before), in.Earlier...)
 		}
-		// A crash can return the primary to a history that this node has already left.
-		movedOn := c.State.Order(in.History) > c.State.Order(primary.History)
+		// A crash can return the primary to a history that this node has already left, and the
+		// node may report a new history before the primary does.
+		order := c.State.Order(in.History)
+		movedOn := order > c.State.Order(history) || order == 0 && in.History != "" && in.History != history
 		for _, held := range places {
-			if held.History == primary.History && !movedOn {
+			if held.History == history && !movedOn {
 				continue
 			}
 			st := c.Steps.PromotionThatDiscarded(held, in.History)

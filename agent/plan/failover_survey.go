@@ -121,7 +121,7 @@ func (f failover) awaitsAnswers() bool {
 	}
 	// The old primary may have restarted with less than it acknowledged.
 	return f.verdict.Outcome != election.Promote || f.verdict.Node == f.From ||
-		f.election.AwaitsPreferredNode(f.verdict.Node)
+		f.election.AwaitsPreferredNode(f.verdict.Node) || f.oldPrimaryWouldReturn()
 }
 
 // awaitsReload reports whether n restarted after its answer, and is worth waiting for.
@@ -190,10 +190,21 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	return (unanswered || voided || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
-// oldPrimaryResponds reports whether the old primary has completed a step of this failover. After
-// an operator's consent a start counts too, because nothing else would protect its writes.
+// oldPrimaryResponds reports whether the old primary has completed a step of this failover. A start
+// counts only after an operator's consent, when nothing else would protect its writes, or if it
+// would take the role back.
 func (f failover) oldPrimaryResponds() bool {
-	return f.fences.AnyDone() || f.By != "" && f.c.Steps.Attempts(f.From, f.Slot, model.OpStart, f.FirstStep).AnyDone()
+	needed := f.By != "" || f.oldPrimaryWouldReturn()
+	return f.fences.AnyDone() || needed && f.c.Steps.Attempts(f.From, f.Slot, model.OpStart, f.FirstStep).AnyDone()
+}
+
+// oldPrimaryWouldReturn reports whether the old primary is running with more data than the leading
+// candidate. Electing that candidate would only lead to a switchover back.
+func (f failover) oldPrimaryWouldReturn() bool {
+	old, _ := f.c.Node(f.From)
+	in, live := f.c.LiveInstance(old)
+	return live && in.History != "" && f.isSurveyed(old) && !f.c.Steps.LastPromotionFailed(f.From) &&
+		f.election.MayBeAheadOf(f.verdict.Node, in)
 }
 
 // wasAhead reports whether svc, a replica that hangs or is being restarted, was last seen ahead of

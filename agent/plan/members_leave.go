@@ -66,7 +66,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 	switch needed := cmp.Or(replication.WhyLastReplica(c, n), whyPlacedNodeStays(c, n)); {
 	case allNeeded != "" && !n.Member.Lost:
 		return allNeeded
-	case positions.IsAheadOfPrimary(c, n):
+	case positions.PrimaryLacksDataOf(c, n):
 		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
 			"the removal continues once the primary has those data"
 	case gone:

@@ -7,6 +7,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
@@ -50,7 +51,7 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 		if c.HasRoles() {
 			return whyPlacedNodeStays(c, n) != ""
 		}
-		return n.Primary || c.SinglePrimary && health.HasOnlyDatabase(c, n) ||
+		return n.Primary || c.SinglePrimary && health.HasOnlyDatabase(c, n) || positions.PrimaryLacksDataOf(c, n) ||
 			replication.WhyAllCopiesNeeded(c) != "" || replication.WhyLastReplica(c, n) != ""
 	case model.WantMaintenance: // a former primary becomes a replica before its agent stops
 		return c.LeaseEnforced() && !n.Primary && facts.AllRunning(n)

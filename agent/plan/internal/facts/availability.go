@@ -97,6 +97,12 @@ func (c *Cluster) IsReportedLost(id model.NodeID) bool {
 	return !c.View.Hosts.Minimal && c.Steps.ReportedLostAfter(c.Name(id), since)
 }
 
+// IsDeparting reports whether the removal of n can no longer be stopped.
+func (c *Cluster) IsDeparting(n upgrade.Node) bool {
+	return n.Member.Want == model.WantLeaving &&
+		(n.Member.Lost || n.Suffrage == "" || len(c.Steps.Attempts(n.ID(), "", model.OpDepart, 0)) > 0)
+}
+
 // IsDead reports whether n is overdue, and is neither away on purpose nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
 	return n.Member.Want == model.WantActive && c.IsOverdue(n) && !c.isExpectedBack(n)

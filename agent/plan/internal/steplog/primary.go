@@ -38,6 +38,22 @@ func (l Log) EffectiveHistory(history string, position uint64) string {
 	return history
 }
 
+// ContinuedAt returns the start of the recorded history that a promotion began at origin, a place
+// on an unrecorded history. The two places have the same writes, but only one has a rank.
+func (l Log) ContinuedAt(origin model.Place) (start model.Place, ok bool) {
+	if origin.History == "" || l.state.Order(origin.History) > 0 {
+		return start, false
+	}
+	st := l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPromote && st.Outcome.Done() && st.Args.Place() == origin &&
+			st.Outcome.Result.Position == origin.Position && l.state.Order(st.Outcome.Result.History) > 0
+	})
+	if st == nil {
+		return start, false
+	}
+	return st.Outcome.Result.Place(), true
+}
+
 // wasElectedBelow reports whether the primary was elected with less than position, as it is if its
 // history counts from zero again.
 func (l Log) wasElectedBelow(position uint64) bool {
@@ -135,12 +151,12 @@ func (l Log) EndedForMajor(node model.NodeID, held model.Place, promotion *model
 	return end.History == held.History && end.History == promotion.Args.History && end.Position <= promotion.Args.Position
 }
 
-// followsLostOutcome reports whether the promotion before the one at index i is open or was
-// cancelled. An unrecorded history, which normally ranks as the oldest, may then be the newest.
+// followsLostOutcome reports whether the promotion before the one at index i has not reported
+// its result. An unrecorded history, which normally ranks as the oldest, may then be the newest.
 func (l Log) followsLostOutcome(i int) bool {
 	for _, st := range slices.Backward(l.state.Ledger[:i]) {
 		if st.Op == model.OpPromote {
-			return st.Open() || st.Outcome.Status == model.StatusCancelled
+			return st.Open() || Cancelled(&st) || st.Outcome.Status == model.StatusTimedOut
 		}
 	}
 	return false
@@ -246,6 +262,16 @@ func (l Log) UnreportedPromotionPoint(last *model.Step) uint64 {
 // LastPromotion returns the newest promotion of any node, or nil.
 func (l Log) LastPromotion() *model.Step {
 	return l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote })
+}
+
+// MayHaveOwnHistory reports whether a promotion was planned for node, and no step since was to make
+// it a replica.
+func (l Log) MayHaveOwnHistory(node model.NodeID) bool {
+	last := l.newest(func(st *model.Step) bool {
+		mayFollow := st.Op == model.OpFollow && (st.Open() || st.Outcome.Status != model.StatusFailed)
+		return st.Node == node && (st.Op == model.OpPromote || mayFollow || replacesData(st))
+	})
+	return last != nil && last.Op == model.OpPromote
 }
 
 // LastPromotionFailed reports whether the last attempt to promote node failed or timed out.

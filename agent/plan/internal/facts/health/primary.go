@@ -75,12 +75,20 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 	own := StandbyInstance(n)
 	policy := c.State.StandbyPolicy()
 	// A node has no position while it replays. Without sources, the archive has all that it has.
-	unknown := own.History == "" && (n.View.Reachable && own.Work != nil || policy != nil && len(policy.Sources) > 0)
+	unknown := own.History == "" && n.View.Reachable && own.Work != nil ||
+		(own.History == "" || !n.View.Reachable) && policy != nil && len(policy.Sources) > 0
 	return own.Initialised && !own.Diverged && !n.Member.Lost && !slices.ContainsFunc(c.Serving, func(o upgrade.Node) bool {
 		in := StandbyInstance(o)
 		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())
-		return o.ID() != n.ID() && o.View.Reachable && usable && (in.Streaming || !unknown && in.Position >= own.Position)
+		streams := in.Streaming && !PredatesStandby(c, in)
+		return o.ID() != n.ID() && o.View.Reachable && usable && (streams || !unknown && in.Position >= own.Position)
 	})
+}
+
+// PredatesStandby reports whether an instance has not followed the source cluster since the
+// demotion. It may still be streaming from the demoted primary.
+func PredatesStandby(c *facts.Cluster, in model.Instance) bool {
+	return in.Epoch > 0 && in.Epoch < c.State.Standby.Epoch
 }
 
 // StandbyInstance returns the last status of n's only database. A standby cluster records no slot.

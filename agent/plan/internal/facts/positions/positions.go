@@ -20,6 +20,9 @@ func InstanceAt(at model.Place) model.Instance {
 }
 
 func Of(c *facts.Cluster, in model.Instance) election.Position {
+	if start, ok := c.Steps.ContinuedAt(in.Place()); ok {
+		in.History, in.Position = start.History, start.Position
+	}
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
 	at := election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
 		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
@@ -79,11 +82,19 @@ func PrimaryInstance(c *facts.Cluster) model.Instance {
 // IsAheadOfPrimary reports whether n has more data than a primary that is not writable. Such a node
 // may replace the primary although it does not replicate from it.
 func IsAheadOfPrimary(c *facts.Cluster, n upgrade.Node) bool {
+	_, live := c.LiveInstance(n)
+	return live && PrimaryLacksDataOf(c, n)
+}
+
+// PrimaryLacksDataOf is like IsAheadOfPrimary, but n's database may be stopped if its position can
+// be read from disk.
+func PrimaryLacksDataOf(c *facts.Cluster, n upgrade.Node) bool {
 	primary := PrimaryInstance(c)
-	in, live := c.LiveInstance(n)
+	in, current := c.LiveInstance(n)
+	current = current || n.View.Reachable && c.ServiceOn(n).Traits.TellsDown && in.History != "" && !c.IsDeparting(n)
 	// A fence may have stopped the primary; some engines then read the position from disk.
 	known := primary.Running || c.PrimaryService().Traits.TellsDown && primary.History != ""
-	return live && known && !primary.Writable && IsAhead(c, in, primary)
+	return current && known && !primary.Writable && IsAhead(c, in, primary)
 }
 
 // AnyReplicaAheadOf reports whether a replica was last known to have data beyond a place.
@@ -260,9 +271,9 @@ func ExpectedReplica(c *facts.Cluster) string {
 // AbsentReplicaAhead returns a member that is known to be ahead of the instance that is about to
 // accept writes, and is expected to respond again.
 func AbsentReplicaAhead(c *facts.Cluster, next model.Instance) (upgrade.Node, bool) {
-	for _, n := range c.Serving {
+	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
-		if live || n.Primary || !n.Settings.Promotable() {
+		if live || n.Primary || !n.Settings.Promotable() || c.IsDeparting(n) {
 			continue
 		}
 		if at, ok := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot); ok && in.History == "" && n.View.Reachable {

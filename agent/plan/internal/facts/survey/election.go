@@ -161,7 +161,8 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	})
 	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		n, _ := e.c.Node(o.Node)
-		followed := e.KeptRunning(o.Node) || onlyOne && e.c.ServiceOn(n).Instance.Role != model.RolePrimary
+		wasReplica := e.c.ServiceOn(n).Instance.Role != model.RolePrimary && !e.c.Steps.MayHaveOwnHistory(o.Node)
+		followed := e.KeptRunning(o.Node) || onlyOne && wasReplica
 		return o.History == h.History && e.promotedByHand(o) == "" && (o.Node == last.Node || last.Node == e.f.From && followed)
 	})
 }
@@ -170,6 +171,9 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 func (e Election) objection(n upgrade.Node, h model.Held) string {
 	if n.Incompatible != "" {
 		return n.WhyNotPromotable()
+	}
+	if e.c.IsDeparting(n) && !n.Primary {
+		return n.Name() + " is being removed from the cluster, which stops its agent"
 	}
 	objection := cmp.Or(
 		e.c.State.CannotReplace(h.Node),
@@ -309,13 +313,15 @@ func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 }
 
 // MayBeAheadOf reports whether in is ahead of the answer of best, the leading candidate so far, or
-// is on an unrecorded history, which the primary may have started just before it was lost.
+// one of the two is on an unrecorded history. The primary may have started that just before it was
+// lost, but so may an earlier one.
 func (e Election) MayBeAheadOf(best model.NodeID, in model.Instance) bool {
 	if in.History != "" && e.c.State.Order(in.History) == 0 {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
-		return h.Node == best && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
+		ranked := in.History == "" || h.Rank > 0 || e.c.State.Order(h.History) > 0
+		return h.Node == best && ranked && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
 	})
 }
 
