@@ -8,6 +8,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/model"
@@ -65,7 +66,13 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 		return false
 	}
 	if c.State.Topology == nil {
-		return c.PrimaryReachable() && c.IsFailing(c.State.Primary.Node)
+		needsReplica := slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+			return (c.IsDead(n) || n.Member.Want == model.WantLeaving) && replication.WhyCopyNeeded(c, n) != ""
+		})
+		return c.PrimaryReachable() && slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+			staysReplica := n.View.Reachable && n.Member.Want == model.WantActive
+			return (n.Primary || needsReplica && staysReplica) && c.IsFailing(n.ID())
+		})
 	}
 	return c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
 		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil && c.IsFailing(s.Node)

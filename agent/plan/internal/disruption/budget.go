@@ -8,6 +8,7 @@ package disruption
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
@@ -266,6 +267,12 @@ func isRecovering(c *facts.Cluster, n upgrade.Node, admitted []model.Step) bool 
 
 // isLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
 func isLeftStopped(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
-	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != model.WantLeaving &&
-		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-facts.StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
+	if svc.Up() && n.View.Reachable || n.Member.Want == model.WantLeaving {
+		return false
+	}
+	var retriedSince time.Time // a partition or a pause can delay the next start for any time
+	if c.IsDead(n) || len(c.Steps.FailuresSinceStart(n.ID(), svc.Slot, model.OpStart)) >= facts.MaxAttempts {
+		retriedSince = c.Now.Add(-facts.StallAfter)
+	}
+	return c.Steps.StoppedOnPurpose(n.ID(), svc, retriedSince) || c.Steps.StoppedByRollout(n.ID(), svc.Slot)
 }

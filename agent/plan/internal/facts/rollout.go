@@ -17,7 +17,13 @@ type Rollout struct {
 
 // Rollout returns the facts about a part of the current rollout.
 func (c *Cluster) Rollout(part model.Part) Rollout {
-	return Rollout{c: c, Part: part, PartProgress: c.State.Rollout.Part(part)}
+	r := Rollout{c: c, Part: part, PartProgress: c.State.Rollout.Part(part)}
+	if part == model.PartDatabase && len(r.Carried) > 0 && !r.Continue {
+		// `ferryman rollout continue` marks the first open part, even if the databases went first.
+		agents := c.State.Rollout.Part(model.PartAgents)
+		r.Continue = agents.Status == model.PartOpen && agents.Continue && agents.Progress.After(r.Carried[0].Ended)
+	}
+	return r
 }
 
 // Nodes returns the nodes that the part applies to. A node outside the Raft group cannot read a
