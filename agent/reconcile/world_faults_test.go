@@ -270,7 +270,8 @@ func (w *world) hangDatabase(n *simNode) {
 	start := n.db.start
 	w.after(w.upTo(40*time.Second), func() {
 		if n.db.start == start {
-			n.db.hung = false
+			w.log("database of %s responds again", n.name)
+			n.db.hung, n.db.hungUntil = false, w.now
 		}
 	})
 }

@@ -106,6 +106,9 @@ func (w *world) checkDestroyedHosts(before model.State) {
 			}
 			if !n.gone && !slices.Contains(doomed, n.name) {
 				lacking = missing(lacking, n.db.durableLog())
+				if n.db.standby && n.db.streaming { // it is receiving the rest from the other site
+					lacking = missing(lacking, w.source.db.log)
+				}
 			}
 		}
 		for _, n := range w.nodes {

@@ -72,6 +72,7 @@ type database struct {
 	stalled               bool      // a script keeps it from receiving anything
 	wasWritableWhenFenced bool
 	hung                  bool           // the process exists but does not respond
+	hungUntil             time.Time      // when it last responded again
 	named                 bool           // it was promoted or made a replica in its epoch
 	lost                  bool           // its data was lost with the process
 	had                   int            // its highest position as the primary
@@ -181,7 +182,8 @@ func (w *world) run(n *simNode, st model.Step) {
 	if w.kind == kindGroups {
 		w.recheckStop(n, r)
 	} else if st.Op == model.OpStop {
-		n.db.stopped = n.db.streaming && !n.db.hung || n.db.writable // it counts against maxUnavailable
+		hung := n.db.hung || n.db.hungUntil.After(w.decidedAt[st.ID])
+		n.db.stopped = n.db.streaming && !hung || n.db.writable // it counts against maxUnavailable
 	}
 	w.counts["steps"]++
 }

@@ -61,8 +61,10 @@ func (w *world) answerWaits() {
 			return
 		case x.Code == "bake" && w.primary() != nil && w.bad[w.primary().db.selected.Version] != "":
 			// Without a working primary the canary cannot replicate, so its bake never finishes
-			// unless an operator continues the rollout.
-			if !w.state.Rollout.Part(model.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
+			// unless an operator continues the rollout. Nor can a destroyed canary be replaced.
+			part := w.state.Rollout.Part(model.PartDatabase)
+			destroyed := len(part.Carried) > 0 && w.byID(part.Carried[0].Node).destroyed
+			if !part.Continue && (destroyed || strings.Contains(x.Reason, "not replicating")) {
 				w.request(model.Request{Kind: model.RequestContinue})
 			}
 		case x.Code == "bake" && strings.Contains(x.Reason, "the disk is full") && !w.hasSoundReplica():
