@@ -7,6 +7,23 @@ import (
 	"ferryman/model"
 )
 
+func TestAccessRulesReachThePrimaryWhileAReplicaIsCutOff(t *testing.T) {
+	t.Parallel()
+	cutOff := func(names ...string) *sit {
+		x := calm(3).rollout(func(d *model.Document) { d.Database.Access = []string{"local all all peer"} }).
+			preflighted(model.Result{})
+		for _, name := range names {
+			x.instance(name, func(in *model.Instance) { in.Streaming = false })
+		}
+		return x
+	}
+	try(t, []row{
+		{"the other replica is first", cutOff("n2"), "begin-passage n3 database 1", "primary-first"},
+		{"the primary does not wait", cutOff("n2", "n3"), "begin-passage n1 database 1", "primary-first"},
+		{"an open update gives way", cutOff("n2").carrying(model.PartDatabase, "n2"), "end-passage n2 lost", ""},
+	})
+}
+
 func TestAccessRulesAreReloadedWhileAHostIsDown(t *testing.T) {
 	t.Parallel()
 	changed := func(parameters map[string]string) *sit {

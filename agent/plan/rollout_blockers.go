@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"maps"
 	"time"
 
@@ -31,6 +30,9 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("blocked", n.ID(), "the update of %s is waiting for the restart of %s", u.name(), source.Name())
 	case awaitsReclone(c, n, u.Goal):
 		return wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
+	case u.defersAccess(n):
+		return wait("primary-first", n.ID(), "%s is not receiving the primary's writes, so the primary gets "+
+			"the access rules first", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().Instance.Running && !positions.PrimaryMayReopen(c):
@@ -75,21 +77,6 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())
 	}
 	return nil
-}
-
-// onlyReloadsAccess reports whether the update changes nothing but database.access. That cannot
-// take a node out of service, so access can be granted or revoked while another node is down.
-func (u nodeUpdate) onlyReloadsAccess() bool {
-	svc := u.c.ServiceOn(u.n)
-	have, want := svc.Launched, u.Goal.Target
-	rules, managed := want.Parameters[model.ParameterAccess]
-	if last := u.c.Steps.LastClosed(u.n.ID(), svc.Slot, model.OpConfigure, u.r.FirstStep); !managed ||
-		last != nil && last.Outcome.Result.RestartNeeded {
-		return false
-	}
-	have.Parameters = maps.Collect(maps.All(have.Parameters))
-	have.Parameters[model.ParameterAccess], want.Version = rules, cmp.Or(want.Version, have.Version)
-	return have.Equal(want)
 }
 
 func leadsToStop(next upgrade.Next) bool {

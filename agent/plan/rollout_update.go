@@ -197,7 +197,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 // replicasRemain reports whether a running replica has yet to reach the goal.
 func (u nodeUpdate) replicasRemain() bool {
 	return slices.ContainsFunc(u.r.Remaining(), func(n upgrade.Node) bool {
-		return isRunningReplica(u.c, n) && n.View.Reachable && n.Member.Want == model.WantActive
+		return isRunningReplica(u.c, n) && n.View.Reachable && n.Member.Want == model.WantActive && !u.defersAccess(n)
 	})
 }
 

@@ -96,10 +96,22 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 		Args: model.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
 		if why := successor.CandidateRejection(c, last); why != "" || last.Outcome.Done() {
-			return why, nil, nil
+			return why, sw.awaitReplication(last.Outcome.Result.Place()), nil
 		}
 	}
 	return "", nil, preflight
+}
+
+// awaitReplication returns a wait if the candidate is behind the primary, and has received nothing
+// since its preflight reported checked. A connection that was just cut still shows as streaming.
+func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
+	primary, in := sw.c.PrimaryService().Instance, sw.c.ServiceOn(sw.to).Instance
+	if checked.History != primary.History || checked.Position >= primary.Position ||
+		in.Position > checked.Position || primary.Refuses != "" {
+		return nil
+	}
+	return wait("switchover-candidate", sw.To, "the switchover is waiting for its candidate %s to receive the "+
+		"primary's latest writes; if this continues, check the network between the two hosts", sw.to.Name())
 }
 
 // needsCheckpoint reports whether a checkpoint should still run to keep the fence's shutdown short.

@@ -36,6 +36,26 @@ func TestSwitchoverPreflight(t *testing.T) {
 	})
 }
 
+func TestSwitchoverAwaitsReplication(t *testing.T) {
+	t.Parallel()
+	at := func(checked, candidate, primary uint64) *sit {
+		var history string
+		return calm(3).switching(nil).
+			instance("n1", func(in *model.Instance) { in.Position, history = primary, in.History }).
+			instance("n2", func(in *model.Instance) { in.Position = candidate }).
+			did(model.OpPreflight, "n2", func(st *step) {
+				st.Args.Epoch, st.Outcome.Result = 4, model.Result{History: history, Position: checked}
+			})
+	}
+	const fence = "fence n1 epoch 3"
+	try(t, []row{
+		{"the candidate receives nothing", at(500, 500, 900), "", "switchover-candidate"},
+		{"the candidate lags but advances", at(500, 600, 900), fence, ""},
+		{"the database is idle", at(900, 900, 900), fence, ""},
+		{"the primary rejects writes", at(500, 500, 900).instance("n1", func(in *model.Instance) { in.Refuses = "full" }), fence, ""},
+	})
+}
+
 func TestSwitchoverWithArchiveBacklog(t *testing.T) {
 	t.Parallel()
 	type archiving = model.Archiving

@@ -1,0 +1,38 @@
+package plan
+
+import (
+	"cmp"
+	"maps"
+
+	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// onlyReloadsAccess reports whether the update changes nothing but database.access. That cannot
+// take a node out of service, so access can be granted or revoked while another node is down.
+func (u nodeUpdate) onlyReloadsAccess() bool {
+	svc := u.c.ServiceOn(u.n)
+	last := u.c.Steps.LastClosed(u.n.ID(), svc.Slot, model.OpConfigure, u.r.FirstStep)
+	return (last == nil || !last.Outcome.Result.RestartNeeded) && equalExceptAccess(svc.Launched, u.Goal.Target)
+}
+
+// equalExceptAccess reports whether want has access rules, and otherwise equals have.
+func equalExceptAccess(have, want model.Target) bool {
+	rules, managed := want.Parameters[model.ParameterAccess]
+	if !managed {
+		return false
+	}
+	have.Parameters = maps.Collect(maps.All(have.Parameters))
+	have.Parameters[model.ParameterAccess], want.Version = rules, cmp.Or(want.Version, have.Version)
+	return have.Equal(want)
+}
+
+// defersAccess reports whether the replica n is cut off from a primary that lacks only the access
+// rules. Its update could not finish, and would keep the rules from the primary.
+func (u nodeUpdate) defersAccess(n upgrade.Node) bool {
+	primary, in := u.c.PrimaryService(), u.c.ServiceOn(n).Instance
+	cutOff := isRunningReplica(u.c, n) && in.Unobservable == "" && (!in.Streaming || n.View.Stalled())
+	return cutOff && equalExceptAccess(primary.Launched, u.Goal.Target) && !upgrade.Runs(primary, u.Goal.Target) &&
+		health.PrimaryHealthy(u.c)
+}
