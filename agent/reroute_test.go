@@ -42,6 +42,25 @@ func TestPrimaryOutlastsALostLinkToTheRaftLeader(t *testing.T) {
 	}
 }
 
+func TestLeadershipMovesWithinReachOfAPrimaryWithoutALease(t *testing.T) {
+	inLab(t, 186, three, func(t *testing.T, l *lab) {
+		_, primary := l.formWithFailover("5s")
+		l.until("another node leads", time.Minute, func(r model.Report) bool { return r.View.Self != r.State.Primary.Node })
+		l.doc.set(document(3, 3, "  failover: {mode: manual}"))
+		before, leader := l.until("failover is manual", time.Minute, func(r model.Report) bool {
+			return r.State.Primary.Lease == nil && r.View.Nodes[r.State.Primary.Node].Status.Lease == nil
+		})
+		l.links.Cut(primary.cfg.Node.Address, leader.cfg.Node.Address)
+		l.links.Cut(leader.cfg.Node.Address, primary.cfg.Node.Address)
+		l.requireWriters(20*time.Second, primary)
+		after, _, _ := l.report()
+		if !after.View.Nodes[after.State.Primary.Node].Reachable || after.View.Term != before.View.Term+1 {
+			t.Errorf("Raft's term went from %d to %d, want one transfer to a node that reaches the primary",
+				before.View.Term, after.View.Term)
+		}
+	})
+}
+
 func TestRolloutKeepsLeadershipWithinReachOfThePrimary(t *testing.T) {
 	inLab(t, 185, three, func(t *testing.T, l *lab) {
 		_, primary := l.formWithFailover("5s")

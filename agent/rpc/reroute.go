@@ -5,8 +5,8 @@ import "context"
 // Rerouter moves Raft leadership to a voter that the primary can reach. A Peer may implement it,
 // and PeerClient does. An older agent answers with model.ErrUnsupported.
 type Rerouter interface {
-	// Reroute reports that a renewal has failed. The primary calls it on the voters, and those call
-	// it on the leader, which transfers leadership to its caller.
+	// Reroute reports that the primary cannot reach the leader. The primary calls it on the voters,
+	// and those call it on the leader, which transfers leadership to its caller.
 	Reroute(ctx context.Context, failed RenewRequest) error
 	// ReachesPrimary reports whether the node can call the primary's agent.
 	ReachesPrimary(context.Context) (bool, error)

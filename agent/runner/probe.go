@@ -53,6 +53,17 @@ func (w *watcher) probePeers(ctx context.Context) {
 	}
 }
 
+// ProbePeer connects to another node's service. It returns model.ErrUnsupported if no local engine
+// can do that.
+func (r *Runner) ProbePeer(ctx context.Context, peer model.Service) error {
+	for _, w := range r.watchers {
+		if prober, ok := w.svc.Engine.(dbhooks.PeerProber); ok && w.svc.Slot == peer.Slot {
+			return prober.ProbePeer(ctx, peer.Address)
+		}
+	}
+	return model.ErrUnsupported
+}
+
 // peersToProbe returns the sorted addresses of the other members' instances of own, or nil unless
 // writes with required durability are interrupted.
 func peersToProbe(s model.State, own model.Service) (addresses []string) {

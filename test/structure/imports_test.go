@@ -369,6 +369,7 @@ var folders = []struct {
 	{"agent/internal/fencing/leasectl", []string{
 		"model", "agent/guard", "agent/identity", "agent/lease", "agent/rpc", "agent/runner", "agent/state",
 		"agent/internal/members/contacts", "agent/internal/lifecycle/liveness", "agent/internal/members/peers", "internal/wait",
+		"internal/rules/operation",
 	}},
 	{"agent/internal/notify/endpoints", []string{
 		"model", "agent/config", "agent/guard", "agent/rpc", "agent/sentinel", "internal/engines/database",

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -58,6 +59,7 @@ type Manager struct {
 	promise       lease.Promise
 
 	failedRenewals chan rpc.RenewRequest
+	yielding       sync.Mutex // held during a transfer of the leadership
 }
 
 // New returns a Manager. The caller runs Holder.Run, ConfirmWithoutLeader and ReportFailedRenewals.
@@ -192,7 +194,7 @@ func (m *Manager) fenceExpired(ctx context.Context, epoch uint64) {
 // Hold waits for the lease and returns a context that ends with it, for operations that can make
 // the database writable. While leases are not enforced it returns ctx.
 func (m *Manager) Hold(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
-	if l := m.cfg.Group.State().Primary.Lease; l == nil || !l.Enforced {
+	if !isEnforced(m.cfg.Group.State().Primary.Lease) {
 		return ctx, m.Holder.Bypass(), nil
 	}
 	return m.Holder.Hold(ctx, epoch)

@@ -1,6 +1,7 @@
 package leasectl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,8 +11,8 @@ import (
 
 	"ferryman/agent/internal/members/contacts"
 	"ferryman/agent/internal/members/peers"
-	"ferryman/agent/lease"
 	"ferryman/agent/rpc"
+	"ferryman/internal/rules/operation"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -23,27 +24,45 @@ import (
 // retriesPerLease divides leaseTTL into the interval at which a report is repeated.
 const retriesPerLease = 20
 
-// ReportFailedRenewals tells the other voters when a renewal fails, until ctx is done.
+// leaderlessCheck is how often a primary without an enforced lease checks that it has a leader.
+const leaderlessCheck = 5 * time.Second
+
+// ReportFailedRenewals tells the other voters when a renewal fails, or when a primary that needs
+// none has lost its leader. It runs until ctx is done.
 func (m *Manager) ReportFailedRenewals(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-time.After(wait.Tick(leaderlessCheck)):
+			m.reportMissingLeader(ctx)
 		case failed := <-m.failedRenewals:
-			m.reportToVoters(ctx, failed)
+			ttl := contacts.LeaseTTL(m.cfg.Group.State()).Std()
+			m.reportToVoters(ctx, failed, ttl/2, func() bool { return m.Holder.Status() != nil })
 		}
 	}
 }
 
+// reportMissingLeader covers manual failover and a pause. The primary keeps serving then, but the
+// leader takes it for lost.
+func (m *Manager) reportMissingLeader(ctx context.Context) {
+	g := m.cfg.Group
+	p := g.State().Primary
+	if p.Node == g.Self && !isEnforced(p.Lease) && g.Leader().ID == "" {
+		m.reportToVoters(ctx, rpc.RenewRequest{Epoch: p.Epoch}, leaderlessCheck, func() bool { return g.Leader().ID == "" })
+	}
+}
+
+func isEnforced(l *model.Lease) bool { return l != nil && l.Enforced }
+
 // reportToVoters repeats the report for a while, because the leader ignores an early one.
-func (m *Manager) reportToVoters(ctx context.Context, failed rpc.RenewRequest) {
-	ttl := contacts.LeaseTTL(m.cfg.Group.State()).Std()
-	ctx, cancel := context.WithTimeout(ctx, max(ttl/2, time.Second))
+func (m *Manager) reportToVoters(ctx context.Context, failed rpc.RenewRequest, period time.Duration, useful func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, max(period, time.Second))
 	defer cancel()
 	var reporting sync.WaitGroup
 	for _, id := range m.otherVoters() {
 		reporting.Go(func() {
-			for again := true; again && m.Holder.Status() != nil; again = wait.Sleep(ctx, ttl/retriesPerLease) {
+			for again := true; again && useful(); again = wait.Sleep(ctx, 2*period/retriesPerLease) {
 				if peer, err := m.rerouter(id); err == nil && peer.Reroute(ctx, failed) == nil {
 					cancel()
 				}
@@ -78,27 +97,27 @@ var errFutileTransfer = fmt.Errorf("%w: a transfer of the Raft leadership would 
 // Reroute implements rpc.Rerouter.
 func (m *Manager) Reroute(ctx context.Context, failed rpc.RenewRequest) error {
 	s := m.cfg.Group.State()
-	if _, err := lease.Grantable(s, s.Primary.Node, failed.Epoch); err != nil {
-		return err
+	if failed.Epoch != s.Primary.Epoch || s.Failover != nil {
+		return errFutileTransfer
 	}
 	caller, _ := rpc.CallerFrom(ctx)
 	id, _, _ := peers.Directory{Store: m.cfg.Group.Store}.MemberByName(caller.Name)
 	if model.NodeID(id) == s.Primary.Node {
-		return m.requestLeadership(ctx, s.Primary.Node, failed)
+		return m.requestLeadership(ctx, s.Primary, failed)
 	}
 	return m.yieldLeadership(ctx, s, s.Members[model.NodeID(id)])
 }
 
-// requestLeadership asks the leader to make way for this node, if that can save the lease.
-func (m *Manager) requestLeadership(ctx context.Context, primary model.NodeID, failed rpc.RenewRequest) error {
+// requestLeadership asks the leader to make way for this node, if that can help the primary.
+func (m *Manager) requestLeadership(ctx context.Context, primary model.Primary, failed rpc.RenewRequest) error {
 	g := m.cfg.Group
 	leader := g.Leader().ID
-	if leader == g.Self || leader == primary || !g.Raft.HasWorkingLeader() {
+	if leader == g.Self || leader == primary.Node || !g.Raft.HasWorkingLeader() {
 		return errFutileTransfer
 	}
 	// Each new leader waits a whole lease before a failover, which a primary that accepts no
 	// connections must not postpone.
-	if status, err := m.statusOf(ctx, primary); err != nil || status.Lease == nil {
+	if status, err := m.statusOf(ctx, primary.Node); err != nil || status.Lease == nil && isEnforced(primary.Lease) {
 		return errFutileTransfer
 	}
 	peer, err := m.rerouter(leader)
@@ -109,41 +128,66 @@ func (m *Manager) requestLeadership(ctx context.Context, primary model.NodeID, f
 }
 
 // yieldLeadership transfers the leadership if a renewal is overdue, and there is time left for an
-// election. s must have a lease.
+// election. Without an enforced lease, it does so if this node cannot reach the primary.
 func (m *Manager) yieldLeadership(ctx context.Context, s model.State, to model.Member) error {
 	g, ttl := m.cfg.Group, contacts.LeaseTTL(s).Std()
 	leadership, err := g.Leadership()
 	if err != nil {
 		return err
 	}
-	late, overdue, tooLate := ttl/4, ttl/3, s.Primary.Lease.Length.Std()*3/4
-	if to.Want != model.WantActive || commitsDependOn(s, g.Self) || m.Granter.Quiet() < late {
+	late, overdue, enforced := ttl/4, ttl/3, isEnforced(s.Primary.Lease)
+	if to.Want != model.WantActive || !enforced && m.reachesPrimary(ctx) ||
+		enforced && (m.Granter.Quiet() < late || m.needsFailover(ctx, s)) {
 		return errFutileTransfer
 	}
 	applied, err := leadership.Barrier(ctx)
 	if err != nil {
 		return err
 	}
-	wait.Sleep(ctx, ttl/retriesPerLease) // if the network has just recovered, a renewal arrives
+	// Meanwhile the barrier reaches the voter and, if the network has recovered, a renewal arrives.
+	wait.Sleep(ctx, cmp.Or(ttl, leaderlessCheck)/retriesPerLease)
 	// Raft commits nothing, not even a failover, while it waits for the new leader to catch up.
 	if status, err := m.statusOf(ctx, to.ID); err != nil || status.Applied < applied {
 		return errFutileTransfer
 	}
-	if quiet := m.Granter.Quiet(); quiet < overdue || quiet > tooLate {
+	if quiet := m.Granter.Quiet(); enforced && (quiet < overdue || quiet > s.Primary.Lease.Length.Std()*3/4) {
 		return errFutileTransfer
 	}
-	m.cfg.Log.Warn("the primary cannot reach this node to renew its lease, so the Raft leadership is being "+
+	if !m.yielding.TryLock() { // several voters may ask at once
+		return errFutileTransfer
+	}
+	defer m.yielding.Unlock()
+	if _, err := g.Leadership(); err != nil {
+		return err
+	}
+	m.cfg.Log.Warn("the primary cannot reach this node, so the Raft leadership is being "+
 		"transferred; check the network between the two hosts", "primary", s.Members[s.Primary.Node].Name, "to", to.Name)
 	if err = leadership.Transfer(ctx, string(to.ID)); err != nil && ctx.Err() == nil {
-		m.cfg.Log.Warn("cannot transfer the Raft leadership; the primary will be fenced unless it renews its "+
-			"lease in time", "to", to.Name, "error", err)
+		m.cfg.Log.Warn("cannot transfer the Raft leadership; with automatic failover, the primary will be "+
+			"fenced unless it renews its lease in time", "to", to.Name, "error", err)
 	}
 	return err
 }
 
-// commitsDependOn reports whether commits block without a replica, although a failover could
-// unblock them, which takes a second replica.
-func commitsDependOn(s model.State, replica model.NodeID) bool {
+// needsFailover reports whether only a failover can resume commits, because they depend on this
+// node's replica, and the primary's database is out of its reach too.
+func (m *Manager) needsFailover(ctx context.Context, s model.State) bool {
+	if !failoverUnblocksCommits(s, m.cfg.Group.Self, time.Now()) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, contacts.LeaseTTL(s).Std()/10)
+	defer cancel()
+	return !slices.ContainsFunc(s.Members[s.Primary.Node].Services, func(svc model.Service) bool {
+		return svc.Slot == s.Primary.Slot && m.cfg.Runner.ProbePeer(ctx, svc) == nil
+	})
+}
+
+// failoverUnblocksCommits reports whether commits block without a replica, and an automatic
+// failover could unblock them, which takes a second replica.
+func failoverUnblocksCommits(s model.State, replica model.NodeID, now time.Time) bool {
+	if operation.Conflict(operation.Active(&s), operation.AutoFailover) != nil || s.FailoverSuspension(now) != "" {
+		return false
+	}
 	holders := s.Holders()
 	return slices.Contains(holders, replica) && len(holders) <= s.Primary.SyncReplicas &&
 		len(holders)+len(s.Asynchronous) > 1

@@ -2,11 +2,13 @@ package leasectl
 
 import (
 	"testing"
+	"time"
 
 	"ferryman/model"
 )
 
-func TestCommitsDependOn(t *testing.T) {
+func TestFailoverUnblocksCommits(t *testing.T) {
+	now := time.Now()
 	type ids = []model.NodeID
 	for _, test := range []struct {
 		name                   string
@@ -26,8 +28,13 @@ func TestCommitsDependOn(t *testing.T) {
 		for _, id := range test.replicas {
 			s.Members[id] = model.Member{ID: id, Services: make([]model.Service, 1)}
 		}
-		if got := commitsDependOn(s, "leader"); got != test.want {
+		if got := failoverUnblocksCommits(s, "leader", now); got != test.want {
 			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
+		}
+		frozen, suspended := s, s
+		frozen.Frozen, suspended.Failovers = &model.Hold{}, []time.Time{now, now, now}
+		if failoverUnblocksCommits(frozen, "leader", now) || failoverUnblocksCommits(suspended, "leader", now) {
+			t.Errorf("%s: a failover is expected during a freeze or a suspension", test.name)
 		}
 	}
 }
