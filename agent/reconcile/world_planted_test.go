@@ -171,8 +171,12 @@ func (w *world) switchOver() {
 }
 
 func (w *world) switchOverToStalled() {
-	w.replicas()[0].db.stalled = true
+	candidate, since := w.replicas()[0], w.state.LastStep
 	w.switchOver()
+	w.runUntil(func() bool { // an earlier stall would prevent the fence
+		return slices.ContainsFunc(w.state.Ledger, func(st model.Step) bool { return st.ID > since && st.Op == model.OpFence })
+	})
+	candidate.db.stalled = true
 }
 
 func (w *world) switchOverDuringUpdate() {

@@ -31,6 +31,7 @@ func (s postgresCluster) scenarios() []postgresScenario {
 	return []postgresScenario{
 		{name: "repeated switchovers", run: s.repeatSwitchover, writers: 8},
 		{name: "a switchover is aborted", run: s.abortSwitchover},
+		{name: "a switchover to a stalled standby", run: s.switchOverToStalled},
 		// This comes early, because automatic failover stops after three failovers.
 		{name: "a backend does not exit", run: s.switchOverWithStuckBackend, long: true},
 		{name: "durability is required", run: s.loseStandbysWhenRequired, long: true},

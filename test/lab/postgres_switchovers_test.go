@@ -3,8 +3,10 @@
 package lab
 
 import (
+	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -63,14 +65,55 @@ func (s postgresCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder) {
 	t.Logf("%d switchovers: no write was acknowledged for %s (median), at most %s", len(gaps), harness.Median(gaps), slices.Max(gaps))
 }
 
-// abortSwitchover switches over to a standby that receives no WAL. The switchover must be aborted,
-// and the old primary must serve again.
+// stepSince returns the first step for op that was planned between two reports, or nil.
+func stepSince(before, r model.Report, op model.Op) *model.Step {
+	for _, st := range r.State.Ledger {
+		if st.ID > before.State.LastStep && st.Op == op {
+			return &st
+		}
+	}
+	return nil
+}
+
+// switchOverToStalled switches over to a standby that has just stopped receiving WAL. That must
+// fail without a fence.
+func (s postgresCluster) switchOverToStalled(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	to := harness.Replicas(before)[0]
+	_, resume := s.suspendBackend(t, to, walReceiver)
+	out, err := s.try(to, "ferryman", "switchover", "--yes", to)
+	if err == nil || stepSince(before, s.currentReport(t), model.OpFence) != nil {
+		t.Errorf("the primary was fenced although %s receives nothing: %s", to, out)
+	}
+	resume()
+	rec.AwaitWrite(t)
+}
+
+// abortSwitchover switches over to a standby that stops receiving WAL just before the fence. The
+// switchover must be aborted, and the old primary must serve again.
 func (s postgresCluster) abortSwitchover(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	to, at := harness.Replicas(before)[0], time.Now()
+	_, finishCheckpoint := s.suspendBackend(t, harness.PrimaryHost(before), "backend_type = 'checkpointer'")
+	var command sync.WaitGroup
+	defer command.Wait()
+	command.Go(func() {
+		if out, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
+			t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, out)
+		}
+	})
+	s.await(t, "the candidate has passed its checks", func(r model.Report) error {
+		check := stepSince(before, r, model.OpPreflight)
+		if check == nil || !check.Outcome.Done() || instanceOn(r, to).Position <= check.Outcome.Result.Position {
+			return errors.New("it has received no WAL since a preflight")
+		}
+		return nil
+	})
 	_, resume := s.suspendBackend(t, to, walReceiver)
-	if out, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
-		t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, out)
+	finishCheckpoint()
+	command.Wait()
+	if stepSince(before, s.currentReport(t), model.OpFence) == nil {
+		t.Error("the switchover was aborted before its fence")
 	}
 	if strings.Contains(eventsBetween(before, s.currentReport(t)), "switchoverTimeout") {
 		t.Error("writes waited for switchoverTimeout; want writeBudget to bound that")

@@ -212,12 +212,11 @@ func (m *Manager) reachesPrimary(ctx context.Context) bool {
 	return err == nil
 }
 
-// CheckSuccessor returns an error if this leader can renew the primary's lease, and the given node
-// could not.
+// CheckSuccessor returns an error if this leader reaches the primary, and the given node does not.
 func (m *Manager) CheckSuccessor(ctx context.Context, id model.NodeID) error {
 	s := m.cfg.Group.State()
 	p := s.Primary
-	if p.Lease == nil || p.Node == id || s.Failover != nil || !m.reachesPrimary(ctx) {
+	if p.Node == "" || p.Node == id || s.Failover != nil || !m.reachesPrimary(ctx) {
 		return nil
 	}
 	reaches := false
@@ -229,7 +228,7 @@ func (m *Manager) CheckSuccessor(ctx context.Context, id model.NodeID) error {
 		return nil
 	}
 	if err == nil {
-		err = fmt.Errorf("%w: it cannot reach the agent on the primary %s, which would lose its lease; check "+
+		err = fmt.Errorf("%w: it cannot reach the agent on the primary %s; check "+
 			"the network between the two hosts", model.ErrUnavailable, s.Members[p.Node].Name)
 	}
 	return fmt.Errorf("cannot transfer Raft leadership to %s: %w", s.Members[id].Name, err)

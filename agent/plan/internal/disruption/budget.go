@@ -271,7 +271,8 @@ func isLeftStopped(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bo
 		return false
 	}
 	var retriedSince time.Time // a partition or a pause can delay the next start for any time
-	if c.IsDead(n) || len(c.Steps.FailuresSinceStart(n.ID(), svc.Slot, model.OpStart)) >= facts.MaxAttempts {
+	if svc.Up() || c.UnreachableFor(n) >= time.Minute ||
+		len(c.Steps.FailuresSinceStart(n.ID(), svc.Slot, model.OpStart)) >= facts.MaxAttempts {
 		retriedSince = c.Now.Add(-facts.StallAfter)
 	}
 	return c.Steps.StoppedOnPurpose(n.ID(), svc, retriedSince) || c.Steps.StoppedByRollout(n.ID(), svc.Slot)

@@ -20,8 +20,9 @@ func (c *Cluster) Rollout(part model.Part) Rollout {
 	r := Rollout{c: c, Part: part, PartProgress: c.State.Rollout.Part(part)}
 	if part == model.PartDatabase && len(r.Carried) > 0 && !r.Continue {
 		// `ferryman rollout continue` marks the first open part, even if the databases went first.
+		// It then holds until they next make progress.
 		agents := c.State.Rollout.Part(model.PartAgents)
-		r.Continue = agents.Status == model.PartOpen && agents.Continue && agents.Progress.After(r.Carried[0].Ended)
+		r.Continue = agents.Status == model.PartOpen && agents.Continue && agents.Progress.After(r.Progress)
 	}
 	return r
 }
