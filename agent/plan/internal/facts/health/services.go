@@ -14,13 +14,21 @@ import (
 // Serves reports whether stopping n could reduce the cluster's service. An unhealthy database still
 // serves if it replicates, accepts writes or cannot be observed. A fenced one serves until another
 // node accepts writes. So does a running replica while the primary is unreachable, because a
-// failover may need it.
+// failover may need it, and while the primary is starting, because it is about to reconnect.
 func Serves(c *facts.Cluster, n upgrade.Node) bool {
-	if in, live := c.LiveInstance(n); live && in.Initialised && c.State.Primary.Node != "" && !c.PrimaryReachable() {
+	if in, live := c.LiveInstance(n); live && in.Initialised && c.State.Primary.Node != "" &&
+		(!c.PrimaryReachable() || !n.Primary && !in.Diverged && primaryIsStarting(c)) {
 		return true
 	}
 	return n.Down == "" || !n.View.Reachable || c.MayOnlyBeSlow(n) ||
 		n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
+}
+
+func primaryIsStarting(c *facts.Cluster) bool {
+	p := c.State.Primary
+	return c.Steps.AnyOpen(func(st *model.Step) bool {
+		return st.Op == model.OpStart && st.Node == p.Node && st.Service == p.Slot
+	})
 }
 
 // RequestBegun reports whether a pending restart or reinit has taken the node out of service, which
