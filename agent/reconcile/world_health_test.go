@@ -66,6 +66,9 @@ func (w *world) showHealth(n *simNode, s *model.ServiceStatus) {
 	if w.eventful && n.id == w.state.Primary.Node && !in.Writable {
 		in.Healthy = false
 	}
+	if w.state.Standby != nil && in.Running && in.Initialised && in.Epoch == 0 {
+		in.Adoption = &model.Adoption{} // PostgreSQL reports this for a clone that has never followed
+	}
 	if d.defect != "" {
 		in.Healthy, in.LastError = false, string(d.defect)
 		in.Diverged = in.Diverged || d.defect.inData()
