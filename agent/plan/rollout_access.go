@@ -31,8 +31,19 @@ func equalExceptAccess(have, want model.Target) bool {
 // defersAccess reports whether the replica n is cut off from a primary that lacks only the access
 // rules. Its update could not finish, and would keep the rules from the primary.
 func (u nodeUpdate) defersAccess(n upgrade.Node) bool {
-	primary, in := u.c.PrimaryService(), u.c.ServiceOn(n).Instance
-	cutOff := isRunningReplica(u.c, n) && in.Unobservable == "" && (!in.Streaming || n.View.Stalled())
-	return cutOff && equalExceptAccess(primary.Launched, u.Goal.Target) && !upgrade.Runs(primary, u.Goal.Target) &&
-		health.PrimaryHealthy(u.c)
+	primary := u.c.PrimaryService()
+	return equalExceptAccess(primary.Launched, u.Goal.Target) && !upgrade.Runs(primary, u.Goal.Target) && u.isCutOff(n)
+}
+
+// reloadedAccessWhileCutOff reports whether a replica has the rules, and could only wait in vain to
+// catch up. After progressDeadline, that would roll the rules back on all nodes.
+func (u nodeUpdate) reloadedAccessWhileCutOff() bool {
+	return equalExceptAccess(u.r.From.Target, u.r.To.Target) && u.n.At(u.Part, u.Goal.Target) && u.isCutOff(u.n) &&
+		!u.defersAccess(u.n) && !u.c.Steps.Disrupted(u.n.ID(), u.Service, u.FirstStep)
+}
+
+// isCutOff reports whether n is a running replica that receives nothing from a healthy primary.
+func (u nodeUpdate) isCutOff(n upgrade.Node) bool {
+	in := u.c.ServiceOn(n).Instance
+	return isRunningReplica(u.c, n) && in.Unobservable == "" && (!in.Streaming || n.View.Stalled()) && health.PrimaryHealthy(u.c)
 }

@@ -17,7 +17,13 @@ func TestAccessRulesReachThePrimaryWhileAReplicaIsCutOff(t *testing.T) {
 		}
 		return x
 	}
+	reloaded := cutOff("n2").carrying(model.PartDatabase, "n2")
+	for _, name := range []string{"n1", "n2", "n3"} {
+		goal := reloaded.s.Desired(model.PartDatabase).Target
+		reloaded.service(name, func(s *model.ServiceStatus) { s.Selected, s.Launched = goal, goal })
+	}
 	try(t, []row{
+		{"its own update ends with the reload", reloaded, "end-passage n2", ""},
 		{"the other replica is first", cutOff("n2"), "begin-passage n3 database 1", "primary-first"},
 		{"the primary does not wait", cutOff("n2", "n3"), "begin-passage n1 database 1", "primary-first"},
 		{"an open update gives way", cutOff("n2").carrying(model.PartDatabase, "n2"), "end-passage n2 lost", ""},

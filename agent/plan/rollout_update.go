@@ -120,6 +120,9 @@ func (u nodeUpdate) advance(p *proposal) {
 		p.wait("switchover", n.ID(),
 			"the update of %s will continue once the old primary has resumed its "+
 				"role after the aborted switchover", n.Name())
+	case u.reloadedAccessWhileCutOff():
+		u.cancelWaiting(p, "the replica has the access rules, and is cut off from the primary")
+		u.complete(p)
 	default:
 		next := u.next()
 		other, held := u.awaitedInWave()

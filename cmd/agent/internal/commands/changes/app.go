@@ -124,7 +124,25 @@ func (a *appCreator) create() error {
 		}
 	}
 	// This comes last, because a rollout can wait for a host, or be superseded.
-	return a.awaitRollout()
+	return a.awaitRollout(func(r model.Report) bool { return onlyAwaitsReplication(r, a.published) })
+}
+
+// onlyAwaitsReplication reports whether every node has the access rules of a generation, whose
+// rollout cannot finish because a replica is not streaming.
+func onlyAwaitsReplication(r model.Report, generation uint64) (cutOff bool) {
+	if !r.State.Rollout.Open() || r.State.Rollout.Generation != generation {
+		return false
+	}
+	rules := r.State.Rollout.Part(model.PartDatabase).To.Target.Parameters[model.ParameterAccess]
+	for _, n := range r.View.Nodes {
+		for _, svc := range n.Status.Services {
+			if svc.Launched.Parameters[model.ParameterAccess] != rules {
+				return false
+			}
+			cutOff = cutOff || svc.Instance.Role == model.RoleReplica && !svc.Instance.Streaming
+		}
+	}
+	return cutOff
 }
 
 func (a *appCreator) openEngine() error {

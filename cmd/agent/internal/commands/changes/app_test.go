@@ -3,6 +3,8 @@ package changes
 import (
 	"slices"
 	"testing"
+
+	"ferryman/model"
 )
 
 func TestInsertRules(t *testing.T) {
@@ -28,6 +30,34 @@ func TestDefaultNetworkDoesNotWidenAccess(t *testing.T) {
 		a := appCreator{name: "hr", networks: []string{"samenet"}, reset: tt.reset}
 		if got := a.missingRules(tt.rules, "hostssl", tt.keepsAccess); len(got) != tt.added {
 			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}
+
+func TestOnlyAwaitsReplication(t *testing.T) {
+	target := func(rules string) model.Target {
+		return model.Target{Parameters: map[string]string{model.ParameterAccess: rules}}
+	}
+	for _, test := range []struct {
+		name, rules     string
+		generation      uint64
+		streaming, want bool
+	}{
+		{"a cut-off replica has the rules", "new", 2, false, true},
+		{"it lacks them", "old", 2, false, false},
+		{"it streams", "new", 2, true, false},
+		{"an earlier rollout is still open", "new", 3, false, false},
+	} {
+		replica := model.ServiceStatus{
+			Launched: target(test.rules), Instance: model.Instance{Role: model.RoleReplica, Streaming: test.streaming},
+		}
+		var r model.Report
+		r.View.Nodes = map[model.NodeID]model.NodeView{"n2": {Status: model.NodeStatus{Services: []model.ServiceStatus{replica}}}}
+		r.State.Rollout = &model.Rollout{Generation: 2, Parts: map[model.Part]model.PartProgress{
+			model.PartDatabase: {Status: model.PartOpen, To: model.Goal{Target: target("new")}},
+		}}
+		if got := onlyAwaitsReplication(r, test.generation); got != test.want {
+			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func (b *backupsEnabler) enable() error {
 		err = b.assignAsMessages(edit.Assignment{Key: "backups.repository", Value: string(repository)})
 	}
 	if err == nil && b.out == "" {
-		err = b.awaitRollout()
+		err = b.awaitRollout(nil)
 	}
 	cli.Say(b.cmd, "KEEP A COPY of %s away from the cluster: without it, no backup can be read", keyPath)
 	if err != nil || b.out != "" {

@@ -114,10 +114,14 @@ func (e *desiredEditor) assignAsMessages(changes ...edit.Assignment) error {
 }
 
 // awaitRollout is followRollout with one message for each event, instead of the whole status.
-func (e *desiredEditor) awaitRollout() error {
+// It returns early if enough, which may be nil, accepts a report.
+func (e *desiredEditor) awaitRollout(enough func(model.Report) bool) error {
 	w := watchedRollout{generation: e.published}
 	w.published = func() fleet.Desired { return w.localFile(e.ConfigFile) }
-	return follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleUpgrade, w.done)
+	return follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleUpgrade, func(r model.Report) (bool, error) {
+		done, err := w.done(r)
+		return done || enough != nil && enough(r), err
+	})
 }
 
 // followShutdown follows the stop or the start of the cluster, if the published desired state
