@@ -25,6 +25,7 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	db := c.State.Accepted.Document.Database
 	current, wanted, available := in.SyncReplicas, db.Confirms(), replication.ConfirmingReplicas(c)
+	available += facts.Tally(replication.StandIns(c), func(o upgrade.Node) bool { return replication.IsConnected(c, o) })
 	switch {
 	case !svc.Traits.Can(model.OpSync):
 		if db.Durability != model.DurabilityLocal {

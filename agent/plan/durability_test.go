@@ -32,6 +32,17 @@ func withDurability(d model.Durability, wanted, now int, replicas ...string) *si
 	})
 }
 
+func TestLeavingReplicaConfirmsCommitsWhileNoOtherCan(t *testing.T) {
+	t.Parallel()
+	alone := func() *sit {
+		return withDurability(model.DurabilityRequired, 1, 1, "n3").document(nodes(2)).member("n3", leaving).silent("n2", 6*time.Second)
+	}
+	try(t, []row{
+		{"it stays in the synchronous set", alone(), "", "leave"},
+		{"it returns to the set", alone().instance("n1", func(in *instance) { in.SyncOf = in.SyncOf[:2] }), "sync n1 1", ""},
+	})
+}
+
 func TestSynchronousReplicationFollowsTheDurabilitySetting(t *testing.T) {
 	t.Parallel()
 	const required, preferred, local = model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal

@@ -75,3 +75,15 @@ func TestAttemptsThatHurtClientsAreLimited(t *testing.T) {
 		{"a standby's clones that fail early do not count", clones(minute, time.Second), "clone n2 epoch 3 force", ""},
 	})
 }
+
+func TestPromotionEndsTheBackoffOfFollow(t *testing.T) {
+	t.Parallel()
+	failed := func() *sit {
+		return calm(3).instance("n2", func(in *model.Instance) { in.Following, in.Streaming = "", false }).
+			failed(model.OpFollow, "n2", func(st *step) { st.Outcome.Ended = t0 })
+	}
+	try(t, []row{
+		{"the same source", failed(), "", "backoff"},
+		{"a newly promoted source", failed().did(model.OpPromote, "n1", nil), "follow n2 epoch 3 from n1:5000", ""},
+	})
+}

@@ -22,6 +22,10 @@ func (sw switchover) prepare(p *proposal) {
 			"replication and the network between the two hosts")
 		return
 	}
+	if c.UnreachableFor(sw.to) >= facts.ReportGrace {
+		abortSwitchover(p, "the switchover candidate "+sw.to.Name()+" has stopped responding")
+		return
+	}
 	if why := upgrade.CannotSucceed(sw.to, c.State.Primary, c.PrimaryService()); why != "" &&
 		!positions.IsAheadOfPrimary(c, sw.to) {
 		if in := positions.PrimaryInstance(c); in.Running && !in.Writable { // writes resume sooner without a switchover
@@ -34,6 +38,10 @@ func (sw switchover) prepare(p *proposal) {
 	}
 	if !sw.from.View.Reachable {
 		abortSwitchover(p, "the primary "+sw.from.Name()+" is unreachable")
+		return
+	}
+	if svc := c.PrimaryService(); svc.Up() && !svc.Instance.Running { // a fence would hang, and delay a failover
+		p.wait("no-answer", sw.From, "the switchover is waiting for the database on the primary %s to respond", sw.from.Name())
 		return
 	}
 	if gate := checkFenceBudget(c); !gate.Open() {

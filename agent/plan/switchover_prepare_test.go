@@ -36,6 +36,17 @@ func TestSwitchoverPreflight(t *testing.T) {
 	})
 }
 
+func TestSwitchoverWithUnresponsiveNode(t *testing.T) {
+	t.Parallel()
+	checked := func() *sit { return calm(3).switching(nil).candidateChecked() }
+	try(t, []row{
+		{"a hung primary is not fenced", checked().instance("n1", func(in *model.Instance) { in.Running = false }), "", "no-answer"},
+		{"a late candidate is awaited", checked().silent("n2", time.Second), "", "switchover-candidate"},
+		{"a lost candidate is not", checked().silent("n2", 5*time.Second), "back-switchover", ""},
+		{"none begins from a lost primary", calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second), "", "switchover-candidate"},
+	})
+}
+
 func TestSwitchoverAwaitsReplication(t *testing.T) {
 	t.Parallel()
 	at := func(checked, candidate, primary uint64) *sit {

@@ -296,6 +296,12 @@ func (l Log) PromotedInEpoch() bool {
 	return last != nil && last.Args.Epoch >= primary.Epoch && last.Outcome.Done()
 }
 
+// PrimaryPromotedAfter reports whether the primary's last promotion succeeded and followed step id.
+func (l Log) PrimaryPromotedAfter(id uint64) bool {
+	last := l.LastSuccess(l.state.Primary.Node, l.state.Primary.Slot, model.OpPromote)
+	return last != nil && last.ID > id
+}
+
 // PrimaryRestartedInEpoch reports whether the primary was started after it was chosen. It may then
 // have less data than it was chosen for. A start that failed or timed out may still have worked.
 func (l Log) PrimaryRestartedInEpoch() bool {

@@ -13,13 +13,13 @@ import (
 
 // SyncSetting returns the setting that makes an instance wait for as many replicas as count asks
 // for. It returns nil if the desired state leaves that to the database's parameters. Leaving nodes
-// are excluded, so that no write ends up on their disk alone.
+// other than StandIns are excluded, so that no write ends up on their disk alone.
 func SyncSetting(c *facts.Cluster, count func(model.Database) int) *model.Sync {
 	if !c.SinglePrimary || c.State.Accepted == nil || c.State.Accepted.Document.Database.Durability == "" {
 		return nil
 	}
 	setting := &model.Sync{Replicas: count(c.State.Accepted.Document.Database)}
-	for _, n := range c.Serving {
+	for _, n := range slices.Concat(c.Serving, StandIns(c)) {
 		for _, svc := range n.Member.Services {
 			if svc.Slot == c.State.Primary.Slot && (n.Primary || n.Settings.Synchronous()) {
 				setting.Of = append(setting.Of, svc.Address)
@@ -28,6 +28,26 @@ func SyncSetting(c *facts.Cluster, count func(model.Database) int) *model.Sync {
 	}
 	slices.Sort(setting.Of)
 	return setting
+}
+
+// StandIns returns the leaving replicas that go on confirming writes, because commits would block
+// without them. WhyCopyNeeded keeps them in the cluster until staying replicas have those writes.
+func StandIns(c *facts.Cluster) (nodes []upgrade.Node) {
+	needed := c.State.Accepted.Document.Database.Guarantees()
+	for _, n := range c.Nodes {
+		if n.Member.Want != model.WantLeaving || n.Primary || !n.Settings.Synchronous() || c.IsDeparting(n) {
+			continue
+		}
+		if _, live := c.LiveInstance(n); (live || c.IsReportLate(n)) && ConfirmingReplicas(c) < needed && stayingSynchronous(c, n) >= needed {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
+// stayingSynchronous counts the staying synchronous replicas other than n, connected or not.
+func stayingSynchronous(c *facts.Cluster, n upgrade.Node) int {
+	return facts.Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && isSynchronous(c, o) })
 }
 
 // UnchangedSyncSetting returns the setting that a configure step on a service must carry so that
@@ -135,8 +155,7 @@ func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
 // acknowledged writes that too few staying replicas have, until enough of them have caught up with
 // the primary after n disconnected.
 func WhyCopyNeeded(c *facts.Cluster, n upgrade.Node) string {
-	staying := facts.Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && isSynchronous(c, o) })
-	needed := min(c.State.Primary.SyncReplicas, staying)
+	needed := min(c.State.Primary.SyncReplicas, stayingSynchronous(c, n))
 	if needed == 0 {
 		return ""
 	}

@@ -45,6 +45,9 @@ func bestOf(c *facts.Cluster, nodes []upgrade.Node, target model.Target) (upgrad
 // BestLossless is Best for a switchover that no operator asked for. It finds no candidate if that
 // would lose unreplicated objects, unless the primary is failing or the policy accepts the loss.
 func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
+	if !c.PrimaryReachable() { // the switchover would be aborted at once
+		return to, "the primary is unreachable", false
+	}
 	to, why, ok = Best(c, target)
 	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",

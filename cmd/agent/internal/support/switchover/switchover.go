@@ -168,6 +168,8 @@ func awaitSwitchover(
 	switch {
 	case err == nil:
 		cli.Say(c, "%s is the primary of epoch %d", cli.PrimaryOf(last), last.State.Primary.Epoch)
+	case c.Context().Err() != nil:
+		return fmt.Errorf("%w; the switchover goes on, see `ferryman status`", err)
 	case errors.Is(err, cli.ErrStillWaiting):
 		return cmp.Or(blocked, fmt.Errorf("the switchover has not finished: %w; see `ferryman status`", err))
 	}
