@@ -37,7 +37,11 @@ func TestLeavingReplicaConfirmsCommitsWhileNoOtherCan(t *testing.T) {
 	alone := func() *sit {
 		return withDurability(model.DurabilityRequired, 1, 1, "n3").document(nodes(2)).member("n3", leaving).silent("n2", 6*time.Second)
 	}
+	catchingUp := withDurability(model.DurabilityRequired, 1, 1, "n2", "n3").document(nodes(2)).member("n3", leaving).
+		instance("n2", func(in *instance) { in.Position = 1 })
 	try(t, []row{
+		{"it stays while the other replica catches up", catchingUp, "", "leave"},
+		{"a host that may be terminating does not", alone().member("n3", func(m *model.Member) { m.LeaveOnTerminate = true }), "sync n1 1", ""},
 		{"it stays in the synchronous set", alone(), "", "leave"},
 		{"it returns to the set", alone().instance("n1", func(in *instance) { in.SyncOf = in.SyncOf[:2] }), "sync n1 1", ""},
 	})

@@ -1,8 +1,6 @@
 package plan
 
 import (
-	"time"
-
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
@@ -17,7 +15,7 @@ import (
 func (sw switchover) prepare(p *proposal) {
 	c := sw.c
 	// Commits may be blocked too, and an open switchover holds off the remedies for that.
-	if d, _ := sw.stalledFor(); d >= facts.ReportGrace {
+	if in := c.PrimaryService().Instance; in.Writable && in.Refuses == "" && sw.to.View.Stalled() && !sw.to.Carried {
 		abortSwitchover(p, "the candidate "+sw.to.Name()+" is not receiving the primary's writes; check its "+
 			"replication and the network between the two hosts")
 		return
@@ -107,34 +105,26 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
-	if _, stalled := sw.stalledFor(); stalled {
-		blocked = wait("switchover-candidate", sw.To, "the switchover is waiting for %s to receive the "+
-			"primary's latest writes", sw.to.Name())
-	}
 	urgent := c.PrimaryService().Instance.Refuses != "" && c.State.Format >= model.FormatControls
 	preflight = &model.Step{Op: model.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
 		Args: model.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
 		if why := successor.CandidateRejection(c, last); why != "" || last.Outcome.Done() {
-			return why, blocked, nil
+			return why, sw.awaitReplication(last.Outcome.Result.Place()), nil
 		}
 	}
 	return "", nil, preflight
 }
 
-// stalledFor reports whether the candidate is behind the primary and has received nothing since its
-// preflight, and for how long. A connection that was just cut still shows as streaming.
-func (sw switchover) stalledFor() (d time.Duration, stalled bool) {
-	check := sw.c.Steps.LastCandidateCheck(sw.To)
-	if check == nil || check.ID < sw.FirstStep || !check.Outcome.Done() {
-		return 0, false
+// awaitReplication returns a wait if the candidate is behind the primary, and has received nothing
+// since its preflight reported checked. A connection that was just cut still shows as streaming.
+func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
+	primary, in := sw.c.PrimaryService().Instance, sw.c.ServiceOn(sw.to).Instance
+	if checked.History != primary.History || checked.Position >= primary.Position ||
+		in.Position > checked.Position || primary.Refuses != "" {
+		return nil
 	}
-	checked, primary := check.Outcome.Result, sw.c.PrimaryService().Instance
-	if checked.History != primary.History || checked.Position >= primary.Position || primary.Refuses != "" ||
-		sw.c.ServiceOn(sw.to).Instance.Position > checked.Position {
-		return 0, false
-	}
-	return sw.c.Elapsed(check.Outcome.Ended), true
+	return wait("switchover-candidate", sw.To, "the switchover is waiting for %s to receive the primary's latest writes", sw.to.Name())
 }
 
 // needsCheckpoint reports whether a checkpoint should still run to keep the fence's shutdown short.

@@ -56,12 +56,10 @@ func TestSwitchoverAwaitsReplication(t *testing.T) {
 			instance("n2", func(in *model.Instance) { in.Position = candidate }).
 			did(model.OpPreflight, "n2", func(st *step) {
 				st.Args.Epoch, st.Outcome.Result = 4, model.Result{History: history, Position: checked}
-				st.Outcome.Ended = t0
 			})
 	}
 	const fence = "fence n1 epoch 3"
-	lasting := at(500, 500, 900)
-	lasting.s.Ledger[len(lasting.s.Ledger)-1].Outcome.Ended = t0.Add(-5 * time.Second)
+	lasting := at(500, 600, 900).view("n2", func(v *model.NodeView) { v.StalledSince = v.Contact.Add(-5 * time.Second) })
 	try(t, []row{
 		{"the candidate stays cut off", lasting, "back-switchover", ""},
 		{"the candidate receives nothing", at(500, 500, 900), "", "switchover-candidate"},

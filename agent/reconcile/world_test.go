@@ -136,7 +136,7 @@ func (w *world) host() *simNode {
 }
 
 func (w *world) member(n *simNode) model.Member {
-	m := model.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []model.Service{serviceOf(n)}, LeaveOnTerminate: true}
+	m := model.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []model.Service{serviceOf(n)}, LeaveOnTerminate: w.minimal}
 	if w.hasTiers() {
 		m.Zone, m.Services = n.zone, n.services()
 	}

@@ -94,6 +94,7 @@ func (s postgresCluster) switchOverToStalled(t *testing.T, rec *harness.Recorder
 func (s postgresCluster) abortSwitchover(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	to, at := harness.Replicas(before)[0], time.Now()
+	s.mustSQL(t, harness.PrimaryHost(before), "checkpoint") // the next must end before the stall is noticed
 	_, finishCheckpoint := s.suspendBackend(t, harness.PrimaryHost(before), "backend_type = 'checkpointer'")
 	var command sync.WaitGroup
 	defer command.Wait()

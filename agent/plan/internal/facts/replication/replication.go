@@ -32,17 +32,23 @@ func SyncSetting(c *facts.Cluster, count func(model.Database) int) *model.Sync {
 
 // StandIns returns the leaving replicas that go on confirming writes, because commits would block
 // without them. WhyCopyNeeded keeps them in the cluster until staying replicas have those writes.
-func StandIns(c *facts.Cluster) (nodes []upgrade.Node) {
-	needed := c.State.Accepted.Document.Database.Guarantees()
-	for _, n := range c.Nodes {
-		if n.Member.Want != model.WantLeaving || n.Primary || !n.Settings.Synchronous() || c.IsDeparting(n) {
-			continue
-		}
-		if _, live := c.LiveInstance(n); (live || c.IsReportLate(n)) && ConfirmingReplicas(c) < needed && stayingSynchronous(c, n) >= needed {
-			nodes = append(nodes, n)
-		}
+func StandIns(c *facts.Cluster) []upgrade.Node {
+	return facts.Filter(c.Nodes, func(n *upgrade.Node) bool { return n.Member.Want == model.WantLeaving && standsIn(c, *n) })
+}
+
+func standsIn(c *facts.Cluster, n upgrade.Node) bool {
+	// Nothing can keep a host that is being terminated.
+	if n.Primary || n.Member.LeaveOnTerminate || !n.Settings.Synchronous() || c.IsDeparting(n) || c.State.Accepted == nil {
+		return false
 	}
-	return nodes
+	_, live := c.LiveInstance(n)
+	needed := c.State.Accepted.Document.Database.Guarantees()
+	if !live && !c.IsReportLate(n) && !IsConnected(c, n) || stayingSynchronous(c, n) < needed {
+		return false
+	}
+	// Lag only keeps it in the set. If lag also brought it back, the set would flap.
+	confirms := slices.Contains(c.PrimaryService().Instance.SyncOf, c.ServiceOn(n).Address)
+	return ConfirmingReplicas(c) < needed || confirms && CaughtUpReplicas(c) < needed
 }
 
 // stayingSynchronous counts the staying synchronous replicas other than n, connected or not.
@@ -130,11 +136,14 @@ func WhyAllCopiesNeeded(c *facts.Cluster) string {
 	return ""
 }
 
-// WhyLastReplica returns why the database of the leaving node n must keep running, or "": other
-// replicas exist, but none of them replicates from the primary yet.
+// WhyLastReplica returns why the database of the leaving node n must keep running, or "": commits
+// need it, or other replicas exist, but none of them replicates from the primary yet.
 func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
 	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !facts.AllRunning(n) && !c.MayOnlyBeSlow(n) {
 		return ""
+	}
+	if n.Member.Want == model.WantLeaving && standsIn(c, n) {
+		return "commits depend on it until enough other replicas have caught up; repair a replica or add a node"
 	}
 	for _, other := range c.Serving {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)

@@ -134,9 +134,9 @@ func onlyAwaitsReplication(r model.Report, generation uint64) (cutOff bool) {
 		return false
 	}
 	rules := r.State.Rollout.Part(model.PartDatabase).To.Target.Parameters[model.ParameterAccess]
-	for _, n := range r.View.Nodes {
+	for id, n := range r.View.Nodes {
 		for _, svc := range n.Status.Services {
-			if svc.Launched.Parameters[model.ParameterAccess] != rules {
+			if svc.Launched.Parameters[model.ParameterAccess] != rules && r.State.Members[id].Want != model.WantLeaving {
 				return false
 			}
 			cutOff = cutOff || svc.Instance.Role == model.RoleReplica && !svc.Instance.Streaming
