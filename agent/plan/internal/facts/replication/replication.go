@@ -48,7 +48,7 @@ func standsIn(c *facts.Cluster, n upgrade.Node) bool {
 	}
 	// Lag only keeps it in the set. If lag also brought it back, the set would flap.
 	confirms := slices.Contains(c.PrimaryService().Instance.SyncOf, c.ServiceOn(n).Address)
-	return ConfirmingReplicas(c) < needed || confirms && CaughtUpReplicas(c) < needed
+	return CaughtUpReplicas(c) < needed && (confirms || ConfirmingReplicas(c) < needed)
 }
 
 // stayingSynchronous counts the staying synchronous replicas other than n, connected or not.
