@@ -105,7 +105,7 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 		"with all of it":                 {comesUp("h", 75, 75), "", ""},
 		"with all, as it told in a step": {comesUp("h", 71, 75).did(model.OpPreflight, "n1", func(st *step) { st.Outcome.Result = model.Result{History: "h", Position: 75} }), "", ""},
 		"which it told before it was started": {comesUp("h", 71, 75).did(model.OpPreflight, "n1", func(st *step) { st.Outcome.Result = model.Result{History: "h", Position: 75} }).
-			did(model.OpStart, "n1", nil), "n1", "n1 is resuming writes from position 71"},
+			primaryStarted(), "n1", "n1 is resuming writes from position 71"},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
 		var lost []model.Transition

@@ -76,7 +76,7 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		{"a primary that would be elected again is promoted in place", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
 		{"a slow promotion is awaited", promoting(time.Minute), "", "step"},
 		{"a stuck promotion begins a failover", promoting(2 * time.Minute), "begin-failover n1", ""},
-		{"a primary that has just started is promoted in place", standby().did(model.OpStart, "n1", nil), "promote n1 epoch 3", ""},
+		{"a primary that has just started is promoted in place", standby().primaryStarted(), "promote n1 epoch 3", ""},
 	})
 }
 
@@ -140,7 +140,7 @@ func TestNodeOnUnknownTimeline(t *testing.T) {
 func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 	t.Parallel()
 	ahead := func(down time.Duration) *sit {
-		x := calm(3).did(model.OpStart, "n1", nil).instance("n1", func(in *instance) { in.Writable = false })
+		x := calm(3).primaryStarted().instance("n1", func(in *instance) { in.Writable = false })
 		return x.stopped("n2").down("n2", down).service("n2", func(s *model.ServiceStatus) {
 			s.Traits.TellsDown, s.Instance = true, instance{Initialised: true, History: "h", Position: 75}
 		})

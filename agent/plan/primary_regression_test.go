@@ -13,7 +13,7 @@ import (
 func restartedAt(x *sit, position uint64) *sit {
 	x.s.Format, x.s.Written = model.FormatOperations, model.Written{Epoch: 3, History: "h", Position: 70}
 	x.v.Since = t0.Add(-30 * time.Second)
-	return sync(x, 1).did(model.OpStart, "n1", nil).
+	return sync(x, 1).primaryStarted().
 		instance("n1", func(in *instance) {
 			in.Role, in.Writable, in.Position, in.SyncReplicas = model.RoleReplica, false, position, 1
 		}).
@@ -26,7 +26,7 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 	withN3 := func(position uint64) *sit {
 		x := restartedAt(calm(3), 60)
 		x.v.Nodes["n3"] = calm(3).v.Nodes["n3"]
-		return x.instance("n3", func(in *instance) { in.Position = position })
+		return x.instance("n3", func(in *instance) { in.Position, in.Streaming = position, false })
 	}
 	unrecorded := func(x *sit) *sit { x.s.Written = model.Written{}; return x }
 	failover := func(position uint64, by string) *sit {
@@ -177,7 +177,7 @@ func TestReplicaElectedWhileStoppedNeedsOnlyWhatItWasElectedWith(t *testing.T) {
 			did(model.OpPreflight, "n1", func(st *step) {
 				st.Args.Epoch, st.Args.Alone = 3, true
 				st.Outcome.Result = model.Result{History: "h", Position: 60}
-			}).did(model.OpStart, "n1", nil)
+			}).primaryStarted()
 		x.s.Format, x.s.Primary.History, x.s.Primary.Before = model.FormatOperations, "", "h"
 		return x
 	}

@@ -358,7 +358,7 @@ func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 			x.database(func(p *model.PartProgress) { p.Status = model.PartHalted })
 		}, false},
 	} {
-		x := calm(3).upgrade().carrying(model.PartDatabase, "n3").did(model.OpStart, "n1", nil).
+		x := calm(3).upgrade().carrying(model.PartDatabase, "n3").primaryStarted().
 			instance("n1", func(in *instance) { in.Writable = false }).
 			service("n3", func(s *model.ServiceStatus) {
 				s.Traits.TellsDown, s.Unit.Active = true, false
@@ -380,6 +380,16 @@ func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 	}
 }
 
+// primaryStarted adds a start of n1, whose replicas have reported that they lost their connections.
+func (x *sit) primaryStarted() *sit {
+	for _, n := range x.v.Nodes {
+		for i := range n.Status.Services {
+			n.Status.Services[i].Instance.Streaming = false
+		}
+	}
+	return x.did(model.OpStart, "n1", nil)
+}
+
 func TestRestartedPrimaryComparesFinalPositions(t *testing.T) {
 	t.Parallel()
 	restarted := func(d time.Duration) *sit {
@@ -388,7 +398,10 @@ func TestRestartedPrimaryComparesFinalPositions(t *testing.T) {
 			instance("n2", func(in *instance) { in.Streaming, in.Position = false, 71 })
 	}
 	final := func(in *instance) { in.Streaming, in.Position = false, 72 }
+	level := func() *sit { return restarted(0).instance("n1", func(in *instance) { in.Position = 71 }) }
 	try(t, []row{
+		{"an old report does not show that the primary has all writes", level(), "", "comparing"},
+		{"an engine with its data on disk does not wait", level().service("n1", func(s *model.ServiceStatus) { s.Traits.TellsDown = true }), "promote n1 epoch 3", ""},
 		{"a report from before the crash is not trusted", restarted(0), "", "comparing"},
 		{"the replica's next report decides the candidate", restarted(0).instance("n3", final), "begin-switchover n3", ""},
 		{"a replica that keeps streaming is not waited for", restarted(3 * time.Second), "begin-switchover n2", ""},
