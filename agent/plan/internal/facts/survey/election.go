@@ -228,6 +228,7 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 		return n.Name() + " was restarted after it reported its replication position, and is loading its data"
 	}
 	in, live := e.c.LiveInstance(n)
+	live = live || in.Running && e.c.IsReportLate(n) // one missed report does not bring the data back
 	if !live || !positions.IsAhead(e.c, answered(h), in) {
 		return ""
 	}
