@@ -158,7 +158,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 const reportAge = 2 * time.Second
 
 // hasOutdatedRival reports whether a replica other than to has yet to report that it lost the
-// primary, which has only just restarted. It may have more data than its status shows.
+// primary, which has only just restarted. It may have more data than its status shows, unless it
+// has reconnected.
 func hasOutdatedRival(c *facts.Cluster, to upgrade.Node) bool {
 	restarted := c.View.Nodes[c.State.Primary.Node].DownSince // not every start has a step
 	if start := c.Steps.Starts(c.State.Primary.Node, c.State.Primary.Slot).Last(); start != nil {
@@ -166,7 +167,7 @@ func hasOutdatedRival(c *facts.Cluster, to upgrade.Node) bool {
 	}
 	return c.Now.Sub(restarted) < reportAge && slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		in, live := c.LiveInstance(n)
-		return live && in.Streaming && !n.Primary && n.ID() != to.ID()
+		return live && in.Streaming && !n.Primary && n.ID() != to.ID() && !replication.IsConnected(c, n)
 	})
 }
 
