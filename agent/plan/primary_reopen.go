@@ -85,7 +85,7 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
 			describeAbsence(c, absent))
 	} else if !justChosen && !keptRunning && !c.PrimaryService().Traits.TellsDown && hasOutdatedRival(c, n) {
-		// An engine that keeps its data in memory sends writes to its replicas before it saves them.
+		// An in-memory engine can send writes to its replicas before it saves them.
 		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for the replicas to "+
 			"report their final positions", n.Name(), reportAge)
 	} else {
