@@ -219,7 +219,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Leased: func() bool { return n.group.State().Primary.Lease != nil },
 		LosingLease: func() bool {
 			s := n.group.State()
-			return s.Failover != nil && s.Primary.Node == n.self.ID && s.Primary.Lease != nil && s.Primary.Lease.Enforced
+			return s.Failover != nil && s.Primary.Node == n.self.ID && s.Primary.Lease.IsEnforced()
 		},
 		Turns: func(slot string, next time.Duration) { n.loops.Beat(slot+" monitoring", next) },
 		Log:   n.log,

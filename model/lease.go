@@ -39,6 +39,9 @@ const RestartLease = Duration(30 * time.Second)
 // The guard fences earlier still, by the Allowance.
 func (l Lease) Over() time.Duration { return l.Longest.Std() + l.Longest.Std()/10 }
 
+// IsEnforced reports whether there is a lease, and the primary is fenced when it expires.
+func (l *Lease) IsEnforced() bool { return l != nil && l.Enforced }
+
 // Allowance returns how long before a lease's expiry the guard starts to fence the database.
 func Allowance(length time.Duration) time.Duration { return min(length/10, time.Second) }
 

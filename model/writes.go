@@ -120,7 +120,7 @@ func (r Report) observeWrites() Writes {
 			s.Members[s.Switchover.From].Name, s.Members[s.Switchover.To].Name)
 	case observed:
 		w = r.writesOn(name, svc)
-	case lease != nil && lease.Enforced && s.Unmanaged == nil && r.View.Lease.Quiet >= lease.Longest:
+	case lease.IsEnforced() && s.Unmanaged == nil && r.View.Lease.Quiet >= lease.Longest:
 		w = writesUnavailable("lease-expired",
 			"primary %s is unreachable and its lease has expired", name)
 	default:

@@ -67,7 +67,7 @@ func Restart(n Node, goal model.Goal, f Facts) Next {
 
 // hasEnforcedLease reports whether n is the primary under an enforced lease.
 func (f Facts) hasEnforcedLease(n Node) bool {
-	return n.Primary && f.Primary.Lease != nil && f.Primary.Lease.Enforced
+	return n.Primary && f.Primary.Lease.IsEnforced()
 }
 
 // holdsLease reports whether n's agent holds the current lease under an armed guard.

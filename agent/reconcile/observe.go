@@ -158,7 +158,7 @@ func (t *term) lookedAround(s model.State, now time.Time) bool {
 // lookFor returns how long a new leader waits for the first statuses. With automatic failover it is
 // shorter than the lease, so that an unresponsive node delays neither a failover nor other work.
 func lookFor(s model.State) time.Duration {
-	if l := s.Primary.Lease; l != nil && l.Enforced {
+	if l := s.Primary.Lease; l.IsEnforced() {
 		return min(observeFor, l.Length.Std()/2)
 	}
 	return observeFor

@@ -212,7 +212,7 @@ func (p *page) failover(s model.State) {
 	p.all("failover_automatic", "Whether automatic failover is configured.",
 		truth(s.FailoverMode() == model.FailoverAutomatic))
 	p.all("failover_in_force", "Whether automatic failover is active: the primary has a lease that the "+
-		"fencing watchdog (ferryman-guard) enforces.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
+		"fencing watchdog (ferryman-guard) enforces.", truth(s.Primary.Lease.IsEnforced()))
 	p.all("failover_running", "Whether a failover is in progress.", truth(s.Failover != nil))
 	p.all("switchover_running", "Whether a switchover is in progress.", truth(s.Switchover != nil))
 }

@@ -212,7 +212,7 @@ func (f *findings) attention(r model.Report) {
 func failoverInactive(r model.Report) bool {
 	s := r.State
 	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open() && s.Shutdown == nil
-	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && r.View.Voters() >= 3
+	active := s.Primary.Lease.IsEnforced() && r.View.Voters() >= 3
 	return steady && !active && s.FailoverMode() == model.FailoverAutomatic
 }
 

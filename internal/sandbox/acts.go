@@ -280,7 +280,7 @@ func (p *Session) kill(ctx context.Context, pick func(model.Report) model.NodeID
 	var victim model.Member
 	if err := p.Until(ctx, func(r model.Report) error {
 		victim = r.State.Members[pick(r)]
-		if l := r.State.Primary.Lease; r.State.Topology == nil && (l == nil || !l.Enforced) {
+		if r.State.Topology == nil && !r.State.Primary.Lease.IsEnforced() {
 			return errors.New("automatic failover is not active yet")
 		}
 		return Settled(p.Doc, p.Doc.Database.Version)(r)

@@ -107,7 +107,7 @@ func (v LocalView) Missing() string {
 	}
 	missing := "no Raft leader: a majority of the Raft voters must be able to reach each other; check " +
 		"the agents on " + strings.Join(others, ", ")
-	if l := v.State.Primary.Lease; l != nil && l.Enforced {
+	if l := v.State.Primary.Lease; l.IsEnforced() {
 		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
 		if v.State.Format >= model.FormatControls {
 			missing += "; failsafe mode extends that lease while the primary can reach all replica hosts"

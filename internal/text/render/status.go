@@ -103,7 +103,7 @@ func (r report) primary(p *page) {
 
 func (r report) failoverMode() text {
 	s, l := r.State, r.State.Primary.Lease
-	switch enforced := l != nil && l.Enforced; {
+	switch enforced := l.IsEnforced(); {
 	case s.Unmanaged != nil:
 		return text{"no failover while Ferryman is paused", amber}
 	case s.Shutdown.KeepsStopped():
@@ -146,9 +146,9 @@ func (r report) replicationMode() string {
 		return ", 1 synchronous replica"
 	case n > 1:
 		return fmt.Sprintf(", %d synchronous replicas", n)
-	case s.Primary.Lease != nil && s.Primary.Lease.Enforced && s.Accepted.Document.Database.Guarantees() > 0:
+	case s.Primary.Lease.IsEnforced() && s.Accepted.Document.Database.Guarantees() > 0:
 		return ", synchronous replicas are required but have not caught up yet"
-	case s.Primary.Lease != nil && s.Primary.Lease.Enforced:
+	case s.Primary.Lease.IsEnforced():
 		limit := s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 		return ", asynchronous replication (maxLagBytes " + limit.Human() + ")"
 	}

@@ -109,7 +109,7 @@ func FailoverArmed(idle Condition, length model.Duration, copies int) Condition 
 		switch {
 		case r.State.Failover != nil:
 			return errors.New("a failover is in progress")
-		case p.Lease == nil || !p.Lease.Enforced:
+		case !p.Lease.IsEnforced():
 			return errors.New("automatic failover is not active")
 		case p.Lease.Length != length:
 			return fmt.Errorf("the lease is %s", p.Lease.Length)

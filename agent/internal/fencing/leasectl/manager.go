@@ -194,7 +194,7 @@ func (m *Manager) fenceExpired(ctx context.Context, epoch uint64) {
 // Hold waits for the lease and returns a context that ends with it, for operations that can make
 // the database writable. While leases are not enforced it returns ctx.
 func (m *Manager) Hold(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
-	if !isEnforced(m.cfg.Group.State().Primary.Lease) {
+	if !m.cfg.Group.State().Primary.Lease.IsEnforced() {
 		return ctx, m.Holder.Bypass(), nil
 	}
 	return m.Holder.Hold(ctx, epoch)

@@ -48,12 +48,10 @@ func (m *Manager) ReportFailedRenewals(ctx context.Context) {
 func (m *Manager) reportMissingLeader(ctx context.Context) {
 	g := m.cfg.Group
 	p := g.State().Primary
-	if p.Node == g.Self && !isEnforced(p.Lease) && g.Leader().ID == "" {
+	if p.Node == g.Self && !p.Lease.IsEnforced() && g.Leader().ID == "" {
 		m.reportToVoters(ctx, rpc.RenewRequest{Epoch: p.Epoch}, leaderlessCheck, func() bool { return g.Leader().ID == "" })
 	}
 }
-
-func isEnforced(l *model.Lease) bool { return l != nil && l.Enforced }
 
 // reportToVoters repeats the report for a while, because the leader ignores an early one.
 func (m *Manager) reportToVoters(ctx context.Context, failed rpc.RenewRequest, period time.Duration, useful func() bool) {
@@ -117,7 +115,7 @@ func (m *Manager) requestLeadership(ctx context.Context, primary model.Primary, 
 	}
 	// Each new leader waits a whole lease before a failover, which a primary that accepts no
 	// connections must not postpone.
-	if status, err := m.statusOf(ctx, primary.Node); err != nil || status.Lease == nil && isEnforced(primary.Lease) {
+	if status, err := m.statusOf(ctx, primary.Node); err != nil || status.Lease == nil && primary.Lease.IsEnforced() {
 		return errFutileTransfer
 	}
 	peer, err := m.rerouter(leader)
@@ -135,7 +133,7 @@ func (m *Manager) yieldLeadership(ctx context.Context, s model.State, to model.M
 	if err != nil {
 		return err
 	}
-	late, overdue, enforced := ttl/4, ttl/3, isEnforced(s.Primary.Lease)
+	late, overdue, enforced := ttl/4, ttl/3, s.Primary.Lease.IsEnforced()
 	if to.Want != model.WantActive || !enforced && m.reachesPrimary(ctx) ||
 		enforced && (m.Granter.Quiet() < late || m.needsFailover(ctx, s)) {
 		return errFutileTransfer

@@ -158,7 +158,7 @@ func (q *Sequence) awaitSwitchover(epoch uint64) {
 	for {
 		changed := q.Group.Store.Changed()
 		s := q.Group.State()
-		if s.Primary.Lease == nil || !s.Primary.Lease.Enforced {
+		if !s.Primary.Lease.IsEnforced() {
 			return
 		}
 		if !covers(s, s.Primary.Lease.Length) {

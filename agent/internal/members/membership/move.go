@@ -82,7 +82,7 @@ func isFenced(s model.State, view model.View) bool {
 	}
 	// Failsafe can extend a lease without a witness, even one that leads.
 	lease := s.Primary.Lease
-	return lease != nil && lease.Enforced && s.Unmanaged == nil && !s.Members[view.Self].Witness &&
+	return lease.IsEnforced() && s.Unmanaged == nil && !s.Members[view.Self].Witness &&
 		view.Lease.Epoch == s.Primary.Epoch && view.Lease.Quiet.Std() >= lease.Over()
 }
 

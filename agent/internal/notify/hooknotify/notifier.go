@@ -101,7 +101,7 @@ func (n *Notifier) confirmed() bool {
 	switch l := s.Primary.Lease; {
 	case !n.publish() || s.Unmanaged != nil || s.Failover != nil:
 		return false
-	case l != nil && l.Enforced:
+	case l.IsEnforced():
 		return n.cfg.HoldsLease()
 	}
 	return time.Since(n.cfg.LeaderContact()) < recentContact

@@ -85,9 +85,7 @@ func (c *Cluster) AutomaticFailover() bool {
 }
 
 // LeaseEnforced reports whether the primary is fenced when its lease expires.
-func (c *Cluster) LeaseEnforced() bool {
-	return c.State.Primary.Lease != nil && c.State.Primary.Lease.Enforced
-}
+func (c *Cluster) LeaseEnforced() bool { return c.State.Primary.Lease.IsEnforced() }
 
 // LeaseTTL returns the lease length in the desired state, which must have been accepted.
 func (c *Cluster) LeaseTTL() model.Duration {

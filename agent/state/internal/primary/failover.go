@@ -26,7 +26,7 @@ func BeginFailover(tx *txn.Tx, f model.Failover) error {
 		return err
 	case p.Epoch == 0:
 		return txn.Refuse("there is no primary yet")
-	case f.By == "" && (p.Lease == nil || !p.Lease.Enforced):
+	case f.By == "" && !p.Lease.IsEnforced():
 		return txn.Refuse("automatic failover is not active; only `ferryman failover` can replace %s",
 			tx.Name(p.Node))
 	case f.To == p.Node:
@@ -152,7 +152,7 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 			By: r.By, To: to, Cause: model.CauseForced})
 	case r.Dead:
 		return BeginFailover(tx, model.Failover{Why: "an operator declared the primary dead", By: r.By, To: to, Dead: true})
-	case tx.State.Primary.Lease == nil || !tx.State.Primary.Lease.Enforced:
+	case !tx.State.Primary.Lease.IsEnforced():
 		return txn.Refuse("failover is manual, so Ferryman cannot tell whether %s still accepts writes; "+
 			"make sure that it is down, then rerun with --primary-is-dead", tx.Name(tx.State.Primary.Node))
 	}
