@@ -52,9 +52,7 @@ type abandonedLogins struct {
 }
 
 func (a *abandonedLogins) add(to Endpoint, conn net.Conn) {
-	if tcp, ok := conn.(*net.TCPConn); ok {
-		failWithPeer(tcp)
-	}
+	failWithPeer(conn)   // so that it does not delay new logins after a partition
 	_ = closeWrite(conn) // on failure, pending detects the broken connection
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -64,10 +62,14 @@ func (a *abandonedLogins) add(to Endpoint, conn net.Conn) {
 	a.conns[to] = append(a.conns[to], conn)
 }
 
-// failWithPeer makes conn fail within seconds of losing its peer, so that it does not delay new
-// logins after a partition. On an error the kernel's longer defaults apply.
-func failWithPeer(conn *net.TCPConn) {
+// failWithPeer makes a TCP connection fail within seconds of losing its peer. On an error the
+// kernel's longer defaults apply.
+func failWithPeer(socket net.Conn) {
 	const timeoutMillis = 3000
+	conn, ok := socket.(*net.TCPConn)
+	if !ok {
+		return
+	}
 	_ = conn.SetKeepAliveConfig(
 		net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second})
 	if raw, err := conn.SyscallConn(); err == nil {

@@ -209,7 +209,7 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 		if ip, ok := last.RemoteAddr().(*net.TCPAddr); ok && d.isLocal(to.Addr) {
 			d.localIP.Store(ip)
 		}
-		return &Client{Conn: conn, Addr: to.Addr, Database: to.Database, password: password}, nil
+		return &Client{Conn: conn, Addr: to.Addr, Database: to.Database, socket: last.Conn, password: password}, nil
 	case last != nil && (timedOut(err) || ctx.Err() != nil):
 		d.abandoned.add(to, last.Conn)
 		return nil, fmt.Errorf("%w: %w", errLoginBlocked, cmp.Or(ctx.Err(), context.DeadlineExceeded))
