@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/prometheus/procfs"
@@ -28,12 +29,19 @@ var (
 	ErrHidden = errors.New("not permitted to inspect the process in /proc")
 )
 
+// mounted is /proc. procfs.NewProc would examine the mount point again at each call.
+var mounted = sync.OnceValues(procfs.NewDefaultFS)
+
 // read calls get for a process and classifies its error.
 func read[T any](pid int, get func(procfs.Proc) (T, error)) (T, error) {
 	var zero T
 	for retried := false; ; retried = true {
 		v := zero
-		p, err := procfs.NewProc(pid)
+		var p procfs.Proc
+		dir, err := mounted()
+		if err == nil {
+			p, err = dir.Proc(pid)
+		}
 		if err == nil {
 			v, err = get(p)
 		}

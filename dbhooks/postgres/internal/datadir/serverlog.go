@@ -19,17 +19,21 @@ const (
 	maxErrorLength = 500
 )
 
-// fatalLevels matches FATAL and PANIC in the languages of lc_messages.
-const fatalLevels = `(FATAL[ET]?|PANI(?:CO?|K)|ВАЖНО|ПАНИКА|ФАТАЛЬНО|ПАНІКА|ფატალური|პანიკა|` +
-	`치명적오류|손상|致命错误|灾难性错误|致命錯誤|嚴重錯誤)`
+// fatalWords are FATAL and PANIC in the languages of lc_messages.
+var fatalWords = strings.Fields("FATAL FATALE FATALT PANIC PANICO PANIK ВАЖНО ПАНИКА ФАТАЛЬНО ПАНІКА " +
+	"ფატალური პანიკა 치명적오류 손상 致命错误 灾难性错误 致命錯誤 嚴重錯誤")
+
+// recoveredWords occur in the lines that make earlier errors obsolete.
+var recoveredWords = []string{
+	"started streaming WAL", "redirecting log output", "ending log output", "ready to accept connections",
+}
 
 var (
-	plainFatal = regexp.MustCompile(fatalLevels + `:  (.*)`)
-	csvFatal   = regexp.MustCompile(`,` + fatalLevels + `,\w{5},"((?:[^"]|"")*)`)
-	jsonFatal  = regexp.MustCompile(`"error_severity":"` + fatalLevels + `".*?"message":("(?:[^"\\]|\\.)*")`)
-	// recovered matches the lines that make earlier errors obsolete.
-	recovered = regexp.MustCompile(`PostgreSQL \d+\.\d+.* compiled by|started streaming WAL|` +
-		`redirecting log output|ending log output|ready to accept connections`)
+	fatalLevels = "(" + strings.Join(fatalWords, "|") + ")"
+	plainFatal  = regexp.MustCompile(fatalLevels + `:  (.*)`)
+	csvFatal    = regexp.MustCompile(`,` + fatalLevels + `,\w{5},"((?:[^"]|"")*)`)
+	jsonFatal   = regexp.MustCompile(`"error_severity":"` + fatalLevels + `".*?"message":("(?:[^"\\]|\\.)*")`)
+	startBanner = regexp.MustCompile(`PostgreSQL \d+\.\d+.* compiled by`)
 	// sessionError matches errors that concern only one client or follow from a shutdown.
 	sessionError = regexp.MustCompile(`^(?:\w{5}: )?(?:the database system is|terminating |role "|` +
 		`database "|\S+ authentication failed|no pg_hba.conf entry|pg_hba.conf rejects|` +
@@ -42,7 +46,7 @@ var (
 func LastError(text string) string {
 	for _, line := range slices.Backward(strings.Split(text, "\n")) {
 		level, message := parseFatal(line)
-		if level == "" && recovered.MatchString(line) {
+		if level == "" && (containsAny(line, recoveredWords) || startBanner.MatchString(line)) {
 			break
 		}
 		if level != "" && !sessionError.MatchString(message) {
@@ -53,7 +57,14 @@ func LastError(text string) string {
 	return ""
 }
 
+func containsAny(line string, words []string) bool {
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(line, word) })
+}
+
 func parseFatal(line string) (level, message string) {
+	if !containsAny(line, fatalWords) { // the expressions are slow, and a crashed primary's restart waits
+		return "", ""
+	}
 	if m := jsonFatal.FindStringSubmatch(line); m != nil && json.Unmarshal([]byte(m[2]), &message) == nil {
 		return m[1], message
 	}

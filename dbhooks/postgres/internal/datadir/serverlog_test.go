@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"strings"
 	"testing"
 )
 
@@ -39,5 +40,13 @@ func TestArchiverError(t *testing.T) {
 		if got := ArchiverError(log); got != want {
 			t.Errorf("%q: got %q, want %q", log, got, want)
 		}
+	}
+}
+
+func BenchmarkLastError(b *testing.B) {
+	const line = "2027-01-15 09:30:00.123 UTC [4242] shop@orders LOG:  duration: 512.345 ms  statement: select 1\n"
+	log := strings.Repeat(line, logTail/len(line))
+	for b.Loop() {
+		LastError(log)
 	}
 }
