@@ -127,8 +127,11 @@ func (m *Manager) wanted() (lease.Wanted, <-chan struct{}) {
 		m.promise.Make(m.cfg.Clock(), max(m.cfg.PreviousTTL, contacts.LeaseTTL(s)).Std())
 		m.cfg.CaughtUp.Store(true)
 	}
-	p := g.State().Primary // read only after catching up
-	w := lease.Wanted{Known: true, Soon: p.Lease != nil && m.cfg.CanBePrimary}
+	s := g.State() // read only after catching up
+	p := s.Primary
+	// A restore briefly has no lease. Restarting the guards would lengthen its write downtime.
+	soon := p.Lease != nil || s.Restore.Open() && contacts.LeaseTTL(s) > 0
+	w := lease.Wanted{Known: true, Soon: soon && m.cfg.CanBePrimary}
 	if p.Node == g.Self && p.Lease != nil {
 		w.Epoch, w.Serial, w.Length = p.Epoch, p.Lease.Serial, p.Lease.Length
 		if p.Lease.Longest > p.Lease.Length {

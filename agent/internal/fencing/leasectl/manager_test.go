@@ -105,6 +105,30 @@ func TestHoldWaitsOnlyForAnEnforcedLease(t *testing.T) {
 	})
 }
 
+func TestGuardKeepsRunningDuringARestore(t *testing.T) {
+	withManager(t, func(t *testing.T, f *fixture) {
+		f.cfg.CanBePrimary = true
+		f.cfg.CaughtUp.Store(true)
+		for _, tt := range []struct {
+			phase model.RestorePhase
+			mode  model.FailoverMode
+			want  bool
+		}{
+			{model.RestoreActivating, model.FailoverAutomatic, true},
+			{model.RestoreActivating, model.FailoverManual, false},
+			{model.RestoreFailed, model.FailoverAutomatic, false},
+		} {
+			f.setState(func(s *model.State) {
+				s.Primary.Lease, s.Restore = nil, &model.Restore{Phase: tt.phase}
+				s.Accepted.Document.Database.Failover.Mode = tt.mode
+			})
+			if got, _ := f.wanted(); got.Soon != tt.want || got.Epoch != 0 {
+				t.Errorf("restore %s with %s failover: got %+v, want Soon %v", tt.phase, tt.mode, got, tt.want)
+			}
+		}
+	})
+}
+
 func TestNewAgentDoesNotKillAReplicaThatDoesNotRespond(t *testing.T) {
 	withManager(t, func(t *testing.T, f *fixture) {
 		must(t, f.units.Start(t.Context(), systemd.Unit{Name: "db", Exec: []string{"fakedb", "1.0"}}))
