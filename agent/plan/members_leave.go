@@ -147,6 +147,9 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case ok:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is leaving the cluster"})
+	case !c.PrimaryReachable():
+		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave while it is unreachable; start its "+
+			"agent, or make sure that it is down and run `ferryman failover --primary-is-dead`", n.Name())
 	default:
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
 			"repair a replica or add a node", n.Name(), why)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/agent/plan"
 	"ferryman/model"
 )
 
@@ -45,6 +46,19 @@ func TestSwitchoverWithUnresponsiveNode(t *testing.T) {
 		{"a lost candidate is not", checked().silent("n2", 5*time.Second), "back-switchover", ""},
 		{"none begins from a lost primary", calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second), "", "switchover-candidate"},
 	})
+}
+
+func TestUnresponsivePrimaryHasARemedy(t *testing.T) {
+	t.Parallel()
+	for remedy, in := range map[string]*sit{
+		"`ferryman failover n2`": calm(3).switching(nil).candidateChecked().
+			instance("n1", func(in *model.Instance) { in.Running = false }),
+		"start its agent": calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second),
+	} {
+		if d := plan.Next(in.s, in.v, t0); !waitsFor(d, remedy) {
+			t.Errorf("got the waits %s, want the remedy %s", waits(d), remedy)
+		}
+	}
 }
 
 func TestSwitchoverAwaitsReplication(t *testing.T) {
