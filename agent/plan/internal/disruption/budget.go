@@ -133,10 +133,13 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 		return b.admitPlaced(node, slot, purpose)
 	}
 	nodes, taken := b.beside(n, purpose)
-	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !health.Serves(c, n) {
+	// A hung primary may resume at any moment, so an update may not stop it beside another node.
+	mayResume := purpose == Update && n.Primary && c.PrimaryService().Up() && c.PrimaryService().Instance.Writable
+	serves := health.Serves(c, n)
+	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !serves && !mayResume {
 		return gate
 	}
-	if purpose == Repair {
+	if purpose == Repair || !serves {
 		return upgrade.Room(c.State, taken, node)
 	}
 	if purpose == Update {
