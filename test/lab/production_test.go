@@ -74,8 +74,9 @@ func TestProductionGuide(t *testing.T) {
 	runScenarios(t,
 		scenario{"repeated commands", s.repeatCommands}, scenario{"an aborted change", s.abortChange},
 		scenario{"too much memory", s.refuseMemory}, scenario{"HAProxy", s.connectThroughHAProxy},
-		scenario{"a renewal", s.renew}, scenario{"a rotation", s.rotate},
-		scenario{"other certificates and back", s.changeIssuer}, scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
+		scenario{"a renewal", s.renew}, scenario{"a renewal by age", s.renewByAge}, scenario{"a rotation", s.rotate},
+		scenario{"other certificates and back", s.changeIssuer}, scenario{"a restore", s.restore},
+		scenario{"a failover and a new host", s.replacePrimary}, scenario{"a hand-back", s.handBack})
 }
 
 // runClusterCommands runs the guide's commands for the cluster, whose hosts have an access rule of
@@ -250,6 +251,40 @@ func (s *productionTest) renew(t *testing.T) {
 	s.runBlock(t, "n2", strings.Join(guideBlocks(t, "postgresql/tls.md", "Certificates from Ferryman"), "\n"))
 	s.awaitOutputOnAll(t, "openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | "+
 		"openssl x509 -noout -ext subjectAltName | grep -c 'db.example.com.*IP Address:10.0.0.100'", "1")
+	s.checkWrites(t, false)
+}
+
+// renewByAge gives every server a certificate that differs from its own only by expiring tomorrow.
+func (s *productionTest) renewByAge(t *testing.T) {
+	const enter = "cd $(dirname /var/lib/postgresql/*/ferryman-server.pem); "
+	s.ferryman(t, "n1", "certs database-ca >/shared/ca.pem")
+	s.onEach(t, enter+`set -e; cp -p ferryman-server.pem aged.pem
+		{ openssl x509 -in ferryman-server.pem -key ferryman-server.pem -x509toreq -copy_extensions copyall |
+			openssl x509 -req -copy_extensions copyall -CA /shared/ca.pem -CAkey ferryman-ca-*.key -days 1 -set_serial 1
+		  openssl pkey -in ferryman-server.pem; } >aged.pem
+		identity() { openssl x509 -in $1 -noout -ext subjectAltName; openssl x509 -in $1 -noout -ext authorityKeyIdentifier; }
+		[ "$(identity aged.pem)" = "$(identity ferryman-server.pem)" ]
+		mv aged.pem ferryman-server.pem
+		systemctl reload 'postgresql@*'`, labHosts...)
+	s.awaitOutputOnAll(t, enter+`served=$(openssl s_client -starttls postgres -connect localhost:5432 </dev/null 2>/dev/null | openssl x509)
+		[ "$served" = "$(openssl x509 -in ferryman-server.pem)" ] && echo "$served" | openssl x509 -noout -checkend 30000000`,
+		"Certificate will not expire")
+	s.checkWrites(t, false)
+}
+
+// restore checks that the client can verify the restored server, and that its clones verify it.
+func (s *productionTest) restore(t *testing.T) {
+	s.mu.Lock()
+	kept := len(s.rows) // later rows may follow the target
+	s.mu.Unlock()
+	s.ferryman(t, "n1", "restore --yes --to latest")
+	s.mu.Lock()
+	s.rows = s.rows[:kept:kept]
+	s.mu.Unlock()
+	s.checkWrites(t, true)
+	s.awaitVerifiedReplication(t)
+	s.onEach(t, "ferryman set-aside remove --older-than 0s", labHosts...)
+	s.awaitCleanReview(t)
 	s.checkWrites(t, false)
 }
 
