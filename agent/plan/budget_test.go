@@ -49,6 +49,8 @@ func TestBudgetAdmit(t *testing.T) {
 		{"a hung server is free to stop", calm(3).silent("n3", time.Minute).unresponsive("n2", time.Minute), "n2", "db", update, ""},
 		{"so is a hung primary", calm(3).silent("n3", time.Minute).unresponsive("n1", time.Minute), "n1", "db", update, ""},
 		{"but not beside a node that Ferryman has stopped", calm(3).open(model.OpStop, "n3", nil).unresponsive("n1", time.Minute), "n1", "db", update, "maxUnavailable"},
+		{"except in a rollback", calm(3).upgrade().database(func(pp *model.PartProgress) { pp.Status = model.PartReverting }).
+			open(model.OpStop, "n3", nil).unresponsive("n1", time.Minute), "n1", "db", update, ""},
 		{"the primary is not stopped if its switchover would block commits", synchronous(2, 1), "n1", "db", request, "commits would block"},
 		{"a disconnected replica may stop if commits are already blocked", synchronous(3, 2).instance("n2", disconnected), "n2", "db", request, ""},
 		{"no replica stops while the primary's replicas are unknown", synchronous(3, 1).instance("n1", unobservable), "n2", "db", request, "cannot be queried"},

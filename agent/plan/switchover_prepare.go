@@ -40,7 +40,8 @@ func (sw switchover) prepare(p *proposal) {
 	}
 	if svc := c.PrimaryService(); svc.Up() && !svc.Instance.Running { // a fence would hang, and delay a failover
 		p.wait("no-answer", sw.From, "the switchover is waiting for the database on the primary %s to respond; "+
-			"check its server log, or replace it with `ferryman failover %s`", sw.from.Name(), sw.to.Name())
+			"check its server log, or accept possible data loss: stop it and run `ferryman failover %s --primary-is-dead`",
+			sw.from.Name(), sw.to.Name())
 		return
 	}
 	if gate := checkFenceBudget(c); !gate.Open() {

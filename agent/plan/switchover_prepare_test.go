@@ -51,7 +51,7 @@ func TestSwitchoverWithUnresponsiveNode(t *testing.T) {
 func TestUnresponsivePrimaryHasARemedy(t *testing.T) {
 	t.Parallel()
 	for remedy, in := range map[string]*sit{
-		"`ferryman failover n2`": calm(3).switching(nil).candidateChecked().
+		"`ferryman failover n2 --primary-is-dead`": calm(3).switching(nil).candidateChecked().
 			instance("n1", func(in *model.Instance) { in.Running = false }),
 		"start its agent": calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second),
 	} {

@@ -133,8 +133,10 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 		return b.admitPlaced(node, slot, purpose)
 	}
 	nodes, taken := b.beside(n, purpose)
-	// A hung primary may resume at any moment, so an update may not stop it beside another node.
-	mayResume := purpose == Update && n.Primary && c.PrimaryService().Up() && c.PrimaryService().Instance.Writable
+	// A hung primary may resume, so an update may not stop it beside another node. A rollback may,
+	// because the release that it removes can be the cause.
+	mayResume := purpose == Update && c.Rollout(model.PartDatabase).Status != model.PartReverting &&
+		n.Primary && c.PrimaryService().Up() && c.PrimaryService().Instance.Writable
 	serves := health.Serves(c, n)
 	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !serves && !mayResume {
 		return gate
