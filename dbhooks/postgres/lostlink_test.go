@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ferryman/demo/port"
 	"ferryman/model"
 )
 
@@ -91,4 +92,20 @@ func TestFollowNoticesALostLink(t *testing.T) {
 		t.Fatalf("got the blockers %q and the error %v, want a lost connection", result.Blockers, err)
 	}
 	n.followAt(1, primary)
+}
+
+// A rewind that fails without a blocker is followed by a full clone.
+func TestRewindIsRepeatedAfterALostLink(t *testing.T) {
+	t.Parallel()
+	old, next := pair(t, server(t), nil)
+	next.must(model.OpPromote, model.Args{Epoch: 2})
+	old.ask("create table lost (n int)")
+	old.must(model.OpFence, model.Args{Epoch: 1})
+	<-old.ended
+	old.start()
+	result, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: port.Free()})
+	if len(result.Blockers) == 0 {
+		t.Errorf("got the error %v without a blocker", err)
+	}
+	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 }

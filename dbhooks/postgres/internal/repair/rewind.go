@@ -31,15 +31,22 @@ import (
 func (m *Manager) rewind(
 	ctx context.Context, st datadir.State, own wal.Lineage, args model.Args,
 ) (model.Result, error) {
+	source, err := m.dialer.OpenSource(ctx, args.From)
+	if err != nil { // a base backup would fail too
+		return model.Result{Blockers: []string{err.Error()}}, err
+	}
+	defer source.Close()
+	result, err := m.rewindFrom(ctx, st, own, source)
+	return source.Blame(ctx, result, err)
+}
+
+func (m *Manager) rewindFrom(
+	ctx context.Context, st datadir.State, own wal.Lineage, source *session.Source,
+) (model.Result, error) {
 	data, err := m.data.Path()
 	if err != nil {
 		return model.Result{}, err
 	}
-	source, err := m.dialer.OpenSource(ctx, args.From)
-	if err != nil {
-		return model.Result{}, err
-	}
-	defer source.Close()
 	if source.Lineage.Contains(own.History(), own.LSN) {
 		sends, err := source.HasWALFrom(ctx, own.LSN)
 		if err == nil && !sends {
@@ -52,11 +59,11 @@ func (m *Manager) rewind(
 	if err == nil && fsutil.Exists(filepath.Join(data, "backup_label")) {
 		err = errors.New("the data directory has a backup_label, so it may not be consistent")
 	}
-	if err == nil {
-		err = ensureCheckpoint(ctx, source)
-	}
 	var here datadir.Volumes
 	if err == nil {
+		if err := ensureCheckpoint(ctx, source); err != nil {
+			return model.Result{}, err
+		}
 		here, err = datadir.VolumesOf(data)
 	}
 	if err == nil {

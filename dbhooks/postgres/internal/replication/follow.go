@@ -47,14 +47,8 @@ func (m *Manager) Follow(ctx context.Context, args model.Args) (model.Result, er
 		return model.Result{Blockers: []string{err.Error()}}, err
 	}
 	defer source.Close()
-	source.FailWithPeer()
 	result, err := m.replicateFrom(ctx, p, c, in, source, args)
-	if err != nil && ctx.Err() == nil && source.Conn.IsClosed() && !errors.Is(err, dbhooks.ErrDiverged) {
-		// Neither a restart nor a clone would repair the network.
-		err = fmt.Errorf("lost the connection to the replication source %s: %w", source.Addr, err)
-		result.Blockers = []string{err.Error()}
-	}
-	return result, err
+	return source.Blame(ctx, result, err)
 }
 
 // replicateFrom makes the server p, whose session c may be nil, replicate from source.

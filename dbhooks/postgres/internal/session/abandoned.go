@@ -52,7 +52,9 @@ type abandonedLogins struct {
 }
 
 func (a *abandonedLogins) add(to Endpoint, conn net.Conn) {
-	failWithPeer(conn)   // so that it does not delay new logins after a partition
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		failWithPeer(tcp)
+	}
 	_ = closeWrite(conn) // on failure, pending detects the broken connection
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -62,19 +64,20 @@ func (a *abandonedLogins) add(to Endpoint, conn net.Conn) {
 	a.conns[to] = append(a.conns[to], conn)
 }
 
-// failWithPeer makes a TCP connection fail within seconds of losing its peer. On an error the
-// kernel's longer defaults apply.
-func failWithPeer(socket net.Conn) {
-	const timeoutMillis = 3000
-	conn, ok := socket.(*net.TCPConn)
-	if !ok {
-		return
-	}
+// failWithPeer makes conn fail within seconds of losing its peer, so that it does not delay new
+// logins after a partition. On an error the kernel's longer defaults apply.
+func failWithPeer(conn *net.TCPConn) {
 	_ = conn.SetKeepAliveConfig(
 		net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second})
+	limitSilence(conn, 3*time.Second)
+}
+
+// limitSilence makes conn fail once its peer's host has left data or keepalive probes
+// unacknowledged for that long. By default the kernel retransmits data for about 15 minutes.
+func limitSilence(conn *net.TCPConn, limit time.Duration) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, timeoutMillis)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
 		})
 	}
 }

@@ -47,7 +47,6 @@ type Client struct {
 	Conn     *pgconn.PgConn
 	Addr     string
 	Database string
-	socket   net.Conn
 	password string // the one that the server accepted
 	prepared bool   // see PrepareInfo
 	// Checkpointer is when that process started. PrepareInfo sets it; a crash ends the session.
@@ -104,10 +103,6 @@ func (c *Client) Close() {
 		held.Conn.Close()
 	}
 }
-
-// FailWithPeer makes the session fail within seconds of losing the server's host. Otherwise a query
-// waits for as long as the kernel retransmits it, which is about 15 minutes.
-func (c *Client) FailWithPeer() { failWithPeer(c.socket) }
 
 // Query runs one or more statements. If v is not nil, it decodes the first column of the last row
 // as JSON.

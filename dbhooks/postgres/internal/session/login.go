@@ -198,6 +198,9 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 		if err != nil {
 			return nil, err
 		}
+		if tcp, ok := conn.(*net.TCPConn); ok && !d.isLocal(to.Addr) {
+			limitSilence(tcp, ConnectTimeout) // a slow query is not affected
+		}
 		last.discard()
 		last = &loginConn{Conn: conn}
 		return last, nil
@@ -209,7 +212,7 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 		if ip, ok := last.RemoteAddr().(*net.TCPAddr); ok && d.isLocal(to.Addr) {
 			d.localIP.Store(ip)
 		}
-		return &Client{Conn: conn, Addr: to.Addr, Database: to.Database, socket: last.Conn, password: password}, nil
+		return &Client{Conn: conn, Addr: to.Addr, Database: to.Database, password: password}, nil
 	case last != nil && (timedOut(err) || ctx.Err() != nil):
 		d.abandoned.add(to, last.Conn)
 		return nil, fmt.Errorf("%w: %w", errLoginBlocked, cmp.Or(ctx.Err(), context.DeadlineExceeded))

@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -45,6 +46,21 @@ func (d *Dialer) openSource(ctx context.Context, from, query string) (*Source, e
 		return nil, fmt.Errorf("cannot query the replication source %s: %w", from, err)
 	}
 	return s, nil
+}
+
+// Blame returns the outcome of an operation that used the source. If that has failed and the source
+// no longer responds, it adds a blocker, because neither a restart nor a clone would help.
+func (s *Source) Blame(ctx context.Context, result model.Result, err error) (model.Result, error) {
+	if err == nil || ctx.Err() != nil || len(result.Blockers) > 0 || errors.Is(err, dbhooks.ErrDiverged) {
+		return result, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	if s.Query(ctx, "select", nil) != nil {
+		err = fmt.Errorf("lost the connection to the replication source %s: %w", s.Addr, err)
+		result.Blockers = []string{err.Error()}
+	}
+	return result, err
 }
 
 // StreamingRefusal returns the error with which the access rules of the server at addr refuse a WAL

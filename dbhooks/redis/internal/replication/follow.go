@@ -61,8 +61,8 @@ func (m *Manager) Follow(ctx context.Context, db *local.Conn, st datadir.State, 
 		return model.Result{}, datadir.ErrLost
 	}
 	source, err := m.dialer.Source(ctx, args.From)
-	if err != nil {
-		return model.Result{}, err
+	if err != nil { // a restart would not help
+		return model.Result{Blockers: []string{err.Error()}}, err
 	}
 	if !source.Holds(in) {
 		least := ""
@@ -80,11 +80,17 @@ func (m *Manager) Follow(ctx context.Context, db *local.Conn, st datadir.State, 
 		return model.Result{}, err
 	}
 	result, err := m.replicate(ctx, db, args.From, in)
-	if err == nil && in[info.Claimed] != "" {
+	if errors.As(err, new(sourceError)) {
+		result.Blockers = []string{err.Error()}
+	} else if err == nil && in[info.Claimed] != "" {
 		err = m.dir.AOF.DeleteMarks() // a full resync replaced the data that the marks describe
 	}
 	return result, err
 }
+
+// stalledAfter is how long a replica may receive nothing before its source is queried again. Redis
+// itself notices a lost link only after repl-timeout.
+const stalledAfter = 2 * time.Second
 
 // replicate starts replication and waits until the replica is streaming and has caught up.
 func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, was info.Fields) (model.Result, error) {
@@ -110,9 +116,14 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 	var in, source info.Fields
 	var lost overruns
 	sampled := time.Now() // a partial resync is done before the first sample
+	active := sampled
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+		before := in.Position()
 		if in, err = db.QueryInfo(ctx); err != nil {
 			return false, "", err
+		}
+		if in.Position() != before {
+			active = time.Now()
 		}
 		if time.Since(sampled) >= sampleEvery {
 			if why := m.checkOverruns(ctx, &lost, from); why != "" {
@@ -123,9 +134,13 @@ func (m *Manager) replicate(ctx context.Context, db *local.Conn, from string, wa
 		}
 		// A server changes its replication ID when its first replica connects, so query the source
 		// until both IDs match.
-		if in.History() != source.History() {
-			if source, err = m.dialer.Source(ctx, from); err != nil {
+		if differs := in.History() != source.History(); differs || time.Since(active) > stalledAfter {
+			now, err := m.dialer.Source(ctx, from)
+			if err != nil {
 				return false, "", sourceError{err}
+			}
+			if active = time.Now(); differs { // otherwise a slow replica might never reach the offset
+				source = now
 			}
 		}
 		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d",

@@ -27,6 +27,10 @@ type route struct {
 // routeTimeout limits a connection attempt that has an alternative. A firewall may drop it.
 const routeTimeout = time.Second
 
+// connectTimeout limits all attempts to connect to another host, which the kernel would continue
+// for two minutes.
+const connectTimeout = 10 * time.Second
+
 // SecondPort returns the local server's second port.
 func (d *Dialer) SecondPort() certs.SecondPort {
 	p, err := certs.ReadSecondPort(d.cfg)
@@ -73,6 +77,11 @@ func (d *Dialer) routes(addr string) []route {
 
 // dial connects by the first route that works. The error satisfies IsNotListening only if all do.
 func (d *Dialer) dial(ctx context.Context, addr string, handshake bool) (_ net.Conn, _ route, failure error) {
+	if !d.isLocal(addr) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, connectTimeout)
+		defer cancel()
+	}
 	routes := d.routes(addr)
 	for i, r := range routes {
 		attempt, cancel := ctx, func() {}
