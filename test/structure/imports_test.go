@@ -474,7 +474,7 @@ var folders = []struct {
 	}},
 	{cmd + "commands/operations", []string{
 		"agent", "agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/switchover",
-		cmd + "support/when", "internal/text/render", "model",
+		cmd + "support/when", "internal/text/render", "internal/wait", "model",
 	}},
 	{cmd + "commands/recovery", []string{
 		"agent", "agent/cluster", "agent/config", "agent/plan", "agent/rpc", "agent/source", "agent/state",

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"ferryman/model"
@@ -19,6 +20,41 @@ func TestUnfinishedFailoverGivesThePlannersReason(t *testing.T) {
 	r.Decision.Waits = []model.Wait{{Rule: model.RuleRepair, Reason: "not this"}, {Rule: model.RulePrimary, Reason: "n1 has no data"}}
 	if err := failoverWaitReason(r); !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "n1 has no data") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestCheckPrimaryIsSilent(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name      string
+		positions []uint64 // of the replica, in each report that may be read
+		following string
+		failover  *model.Failover
+		refused   bool
+	}{
+		{"a primary that keeps writing", []uint64{1, 2, 3}, "n1:5432", nil, true},
+		{"also while a failover waits", []uint64{1, 2, 3}, "n1:5432", &model.Failover{}, true},
+		{"its last writes were reported late", []uint64{1, 2, 2}, "n1:5432", nil, false},
+		{"a connection that only seems alive", []uint64{1, 1}, "n1:5432", nil, false},
+		{"a replica with another source", []uint64{1}, "n3:5432", nil, false},
+		{"a primary that is known to be fenced", []uint64{1}, "n1:5432", &model.Failover{Proof: "expired"}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			next := func() (r model.Report, _ error) {
+				r.State.Members = map[model.NodeID]model.Member{
+					"1": {Name: "n1", Services: []model.Service{{Address: "n1:5432"}}}, "2": {Name: "n2"}}
+				r.State.Primary, r.State.Failover = model.Primary{Node: "1", Slot: "db", Epoch: 1}, tt.failover
+				in := model.Instance{Streaming: true, Following: tt.following, Position: tt.positions[0]}
+				r.View.Nodes = map[model.NodeID]model.NodeView{"2": {Reachable: true, Status: model.NodeStatus{
+					Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: in}}}}}
+				tt.positions = tt.positions[1:]
+				return r, nil
+			}
+			first, _ := next()
+			if err := checkPrimaryIsSilent(t.Context(), first, next); errors.Is(err, model.ErrRefused) != tt.refused {
+				t.Errorf("%s: got %v", tt.name, err)
+			}
+		})
 	}
 }
 
