@@ -117,18 +117,25 @@ var ErrDiverged = errors.New("diverged")
 // only in its memory.
 var ErrOnlyCopy = errors.New("stopping the server would lose data")
 
-// poll is the interval of Poll, short enough for a switchover that takes milliseconds.
-const poll = 2 * time.Millisecond
+// Poll's interval begins short enough for a switchover that takes milliseconds. It grows with the
+// time waited, so that a long wait neither loads a server nor fills its log with queries.
+const (
+	poll, slowestPoll = 2 * time.Millisecond, 50 * time.Millisecond
+	pollsPerWait      = 50
+)
 
 // Poll calls done repeatedly until it returns true or an error. If ctx is done first, Poll returns
 // a [WaitError] with the last reason from done.
 func Poll(ctx context.Context, done func(context.Context) (ok bool, why string, err error)) error {
 	ticker := time.NewTicker(poll)
 	defer ticker.Stop()
-	for {
+	for began := time.Now(); ; {
 		ok, why, err := done(ctx)
 		if err != nil || ok {
 			return err
+		}
+		if slower := time.Since(began) / pollsPerWait; slower > poll {
+			ticker.Reset(min(slower, slowestPoll))
 		}
 		select {
 		case <-ticker.C:
