@@ -74,9 +74,12 @@ func (d *Dialer) WithListenPin(list string) string {
 	return strings.Join(hosts, ",")
 }
 
-// HostOptions returns the libpq options with which a tool reaches host now.
+// HostOptions returns the libpq options with which a tool reaches host now, and fails within a
+// minute of losing it. By default a tool that only reads would wait for two hours.
 func HostOptions(ctx context.Context, host string) []conf.Setting {
-	return hostOptions(host, hostname.Strings(hostname.Fallback(ctx, host)))
+	return append(hostOptions(host, hostname.Strings(hostname.Fallback(ctx, host))),
+		conf.Set("keepalives_idle", "5"), conf.Set("keepalives_interval", "5"), conf.Set("keepalives_count", "11"),
+		conf.Set("tcp_user_timeout", "60000"), conf.Set("connect_timeout", "60"))
 }
 
 // hostOptions makes libpq try the addresses and then DNS. Each attempt has the name as its host,
