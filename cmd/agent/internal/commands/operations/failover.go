@@ -179,11 +179,16 @@ func checkPrimaryIsSilent(ctx context.Context, r model.Report, next func() (mode
 		if err != nil {
 			return err
 		}
+		// The request names no epoch, so it would declare whichever node is then the primary dead.
+		if p := later.State.Primary; p.Epoch != s.Primary.Epoch || later.View.Nodes[p.Node].Reachable {
+			return fmt.Errorf("%w: the primary has returned or was replaced meanwhile, and is now %s; "+
+				"check `ferryman status` before you try again", model.ErrRefused, cli.PrimaryOf(later))
+		}
 		before := advancing
 		advancing = streamingReplicas(later)
 		maps.DeleteFunc(advancing, func(name string, position uint64) bool {
 			old, known := before[name]
-			return !known || position <= old || later.State.Primary.Epoch != s.Primary.Epoch
+			return !known || position <= old
 		})
 	}
 	if len(advancing) == 0 {

@@ -54,6 +54,18 @@ func TestCheckPrimaryIsSilent(t *testing.T) {
 			if err := checkPrimaryIsSilent(t.Context(), first, next); errors.Is(err, model.ErrRefused) != tt.refused {
 				t.Errorf("%s: got %v", tt.name, err)
 			}
+			if len(streamingReplicas(first)) == 0 || tt.failover != nil {
+				return
+			}
+			for change, later := range map[string]model.Report{
+				"replaced": {State: model.State{Primary: model.Primary{Node: "2", Epoch: 2}}},
+				"returned": {State: first.State, View: model.View{Nodes: map[model.NodeID]model.NodeView{"1": {Reachable: true}}}},
+			} {
+				err := checkPrimaryIsSilent(t.Context(), first, func() (model.Report, error) { return later, nil })
+				if !errors.Is(err, model.ErrRefused) {
+					t.Errorf("%s, and %s during the check: got %v", tt.name, change, err)
+				}
+			}
 		})
 	}
 }
