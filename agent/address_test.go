@@ -33,12 +33,6 @@ func TestMembersChangeAddress(t *testing.T) {
 		{"all nodes move after a crash", three, three, true},
 		{"the only voter moves", []string{"n1", "n2"}, []string{"n1"}, false},
 	} {
-		// Avoid a data race in hashicorp/raft 1.7.3, which reads a follower's ID without its lock
-		// while it stores the follower's new address. The race occurs only if replication works
-		// before the address change, as when a majority moves.
-		if raceDetector && len(c.moved) > 1 {
-			continue
-		}
 		t.Run(c.name, func(t *testing.T) {
 			inLab(t, 40, c.hosts, func(t *testing.T, l *lab) {
 				before, _ := l.form()

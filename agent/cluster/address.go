@@ -30,9 +30,9 @@ func (n *Node) SetAddress(ctx context.Context, id, address string) error {
 		if s.Suffrage == Voter {
 			add = n.raft.AddVoter
 		}
-		return func(prev uint64) raft.IndexFuture {
+		return l.changingAddress(s, func(prev uint64) raft.IndexFuture {
 			return add(raft.ServerID(id), raft.ServerAddress(address), prev, enqueueTimeout)
-		}, nil
+		}), nil
 	})
 	return err
 }

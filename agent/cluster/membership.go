@@ -28,18 +28,20 @@ func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint6
 		if other, ok := byAddress(now.Servers, address); ok && other.ID != id {
 			return nil, fmt.Errorf("%w: the address is in use by node %s; remove that node first", model.ErrConflict, other.ID)
 		}
-		if s, ok := byID(now.Servers, id); ok {
-			if s.Suffrage == Voter {
-				return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s; demote it "+
-					"to a nonvoter first", model.ErrConflict, s.Address)
-			}
-			if s.Address == address {
-				return nil, nil
-			}
-		}
-		return func(prev uint64) raft.IndexFuture {
+		add := func(prev uint64) raft.IndexFuture {
 			return l.node.raft.AddNonvoter(raft.ServerID(id), raft.ServerAddress(address), prev, enqueueTimeout)
-		}, nil
+		}
+		switch s, ok := byID(now.Servers, id); {
+		case !ok:
+			return add, nil
+		case s.Suffrage == Voter:
+			return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s; demote it "+
+				"to a nonvoter first", model.ErrConflict, s.Address)
+		case s.Address == address:
+			return nil, nil
+		default:
+			return l.changingAddress(s, add), nil
+		}
 	})
 }
 

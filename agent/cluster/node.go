@@ -47,14 +47,15 @@ type Deps struct {
 
 // Node is this agent's member of the Raft group.
 type Node struct {
-	cfg       Config
-	log       *slog.Logger
-	deps      Deps
-	transport *redirected  // deps.Transport, for sending
-	logs      *watchedLogs // deps.Stores.Logs, for raft
-	replica   *replica
-	raft      *raft.Raft
-	opened    uint64 // the last log index at Open
+	cfg         Config
+	log         *slog.Logger
+	deps        Deps
+	transport   *redirected  // deps.Transport, for sending
+	replication *suspendable // transport, for raft
+	logs        *watchedLogs // deps.Stores.Logs, for raft
+	replica     *replica
+	raft        *raft.Raft
+	opened      uint64 // the last log index at Open
 
 	// ctx is cancelled when the node is closed or halted; the cause shows which.
 	ctx    context.Context
@@ -99,6 +100,7 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	n.transport = newRedirected(deps.Transport)
+	n.replication = newSuspendable(retrying{n.transport, n})
 	n.logs = &watchedLogs{LogStore: deps.Stores.Logs}
 	deps.Stores.Logs = n.logs
 	n.replica = &replica{machine: machine, halt: n.halt}
@@ -108,7 +110,7 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	rc.NotifyCh = n.notify
 	// Start the reader of NotifyCh first, because raft blocks on that channel.
 	n.watching.Go(n.watch)
-	n.raft, err = start(rc, n.replica, deps.Stores, retrying{n.transport, n})
+	n.raft, err = start(rc, n.replica, deps.Stores, n.replication)
 	if err != nil {
 		if halted := n.Err(); halted != nil {
 			err = halted // raft only says that no snapshot could be loaded

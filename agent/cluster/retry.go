@@ -11,9 +11,9 @@ import (
 // firstRetry is the first pause before entries are sent again. It doubles up to commitTimeout.
 const firstRetry = 10 * time.Millisecond
 
-// retrying is the transport that raft uses. It repeats a request with log entries until the peer
-// responds, because after a dozen failures raft sleeps for ten seconds between attempts. A peer
-// that had returned would answer heartbeats for that long, but could not help to commit anything.
+// retrying is a transport that repeats a request with log entries until the peer responds, because
+// after a dozen failures raft sleeps for ten seconds between attempts. A peer that had returned
+// would answer heartbeats for that long, but could not help to commit anything.
 type retrying struct {
 	rpcs
 	node *Node
