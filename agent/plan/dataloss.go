@@ -100,7 +100,9 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 			if n.Primary && st.Node == n.ID() { // only what it lost as a replica is reported here
 				continue
 			}
-			if !survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
+			unacknowledged := survey.KeptAcknowledgedWrites(c, st.Args.Epoch, held.History) &&
+				!survey.DisprovesFence(c, st.Args.Epoch, n.ID(), held)
+			if !unacknowledged && !c.Steps.EndedForMajor(n.ID(), held, st) {
 				loss := model.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}

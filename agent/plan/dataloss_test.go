@@ -279,3 +279,45 @@ func TestExternalRestartInvalidatesStepResults(t *testing.T) {
 		{"an elected primary that restarted is compared with the replicas again", chosen().restartedByItself("n1"), "", "comparing"},
 	})
 }
+
+// An operator may be wrong about the old primary. A replica that keeps receiving its writes after
+// the survey also confirms them, so they are acknowledged.
+func TestWritesOfAPrimaryThatWasDeclaredDeadAreReported(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		dead         bool
+		surveyedIn   uint64 // the epoch of the failover in which n3 answered
+		answer, held uint64
+		lost         bool
+	}{
+		"a replica has advanced since its answer":             {true, 3, 70, 75, true},
+		"no loss if the new primary has what it received":     {true, 3, 65, 70, false},
+		"no loss if it did not answer, like the old primary":  {true, 2, 70, 75, false},
+		"no loss if the old primary was proven to be stopped": {false, 3, 70, 75, false},
+	} {
+		failing := sync(safe(3), 1).document(func(doc *model.Document) { doc.Database.Durability = model.DurabilityRequired }).
+			service("n2", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} }).
+			says("n2", "h", 70).says("n3", "h", 70)
+		failing.s.Failover.By, failing.s.Failover.Dead = "anna", tt.dead
+		d := plan.Next(failing.s, failing.v, t0)
+		if len(d.Moves) == 0 || d.Moves[0].Kind != model.MovePrimary || d.Moves[0].Lost {
+			t.Fatalf("%s: got moves %+v, want a new primary without a loss; waits %s", name, d.Moves, waits(d))
+		}
+		if strings.Contains(d.Moves[0].Reason, "if the old primary is really down") != tt.dead {
+			t.Errorf("%s: the event says %q", name, d.Moves[0].Reason)
+		}
+
+		x := calm(3).did(model.OpPreflight, "n3", func(st *step) {
+			st.Args = model.Args{Epoch: tt.surveyedIn, Alone: true}
+			st.Outcome.Result = model.Result{History: "h", Position: tt.answer}
+		}).did(model.OpPromote, "n1", func(st *step) {
+			st.Args = model.Args{Epoch: 3, History: "h", Position: 70}
+			st.Outcome.Result = model.Result{History: "i", Position: 70}
+		}).instance("n1", func(in *instance) { in.History = "i" }).instance("n3", func(in *instance) { in.Position = tt.held })
+		x.s.Primary.Before, x.s.Primary.History = "h", "i"
+		x.s.Events = []model.Event{{Code: model.EventPrimaryChosen, Epoch: 3, Text: d.Moves[0].Reason}}
+		if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "active lost") != tt.lost {
+			t.Errorf("%s: got %q, want a loss = %t", name, got, tt.lost)
+		}
+	}
+}

@@ -129,6 +129,17 @@ func (l Log) PromotionThatDiscarded(held model.Place, current string) *model.Ste
 	return nil
 }
 
+// SurveyAnswer returns the last place that node reported to the failover that began epoch.
+func (l Log) SurveyAnswer(node model.NodeID, epoch uint64) (at model.Place, ok bool) {
+	last := l.newest(func(st *model.Step) bool {
+		return st.Node == node && st.Op == model.OpPreflight && st.Args.Alone && st.Args.Epoch == epoch && st.Outcome.Done()
+	})
+	if last == nil {
+		return model.Place{}, false
+	}
+	return last.Outcome.Result.Place(), true
+}
+
 // beganAt reports whether start is the first place of a history that branched off at origin. The
 // two places then have the same writes.
 func (l Log) beganAt(start, origin model.Place) bool {

@@ -50,6 +50,9 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 		slices.ContainsFunc(positions.Replicated(c), func(p election.Position) bool { return p.Ahead(at) }) {
 		return ""
 	}
+	if e.f.Dead {
+		return ifReallyDown + acknowledgedWritesKept(h.History)
+	}
 	return acknowledgedWritesKept(h.History)
 }
 
@@ -65,6 +68,9 @@ func (e Election) KeptRunning(id model.NodeID) bool {
 	})
 }
 
+// ifReallyDown qualifies acknowledgedWritesKept when an operator's word stands in for the fence.
+const ifReallyDown = "if the old primary is really down, "
+
 func acknowledgedWritesKept(history string) string {
 	return "every synchronous commit on " + model.HistoryText(history) + " is on the new primary"
 }
@@ -72,8 +78,21 @@ func acknowledgedWritesKept(history string) string {
 // KeptAcknowledgedWrites reports whether the event of the failover to epoch says that all
 // acknowledged writes of history were kept. Without that event, a loss is assumed to be possible.
 func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool {
+	return failoverStated(c, epoch, acknowledgedWritesKept(history))
+}
+
+// DisprovesFence reports whether a node reached held after it had answered the survey of the
+// failover to epoch, whose old primary was only declared dead. That primary was then still running,
+// and has acknowledged what the node received.
+func DisprovesFence(c *facts.Cluster, epoch uint64, node model.NodeID, held model.Place) bool {
+	answer, ok := c.Steps.SurveyAnswer(node, epoch)
+	return ok && answer.History == held.History && answer.Position < held.Position &&
+		failoverStated(c, epoch, ifReallyDown+acknowledgedWritesKept(held.History))
+}
+
+func failoverStated(c *facts.Cluster, epoch uint64, conclusion string) bool {
 	return slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
-		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))
+		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, conclusion)
 	})
 }
 
