@@ -76,8 +76,8 @@ func (s State) Survey() []Held {
 			if h.History != "" && h.History == s.Primary.History {
 				continue
 			}
-			h.Result = Result{Blockers: []string{"this node will be re-cloned, because `ferryman resume " +
-				"--authoritative` chose another node's data"}}
+			h.Result = Result{Blockers: []string{"this node will be re-cloned, because a restore or `ferryman resume " +
+				"--authoritative` chose other data"}}
 		}
 		switch {
 		case h.History == "":

@@ -147,9 +147,9 @@ func (f failover) catchUp(p *proposal) {
 // askOperator reports why no node can be promoted without an operator.
 func (f failover) askOperator(p *proposal) {
 	nodes := append(f.election.Positions(), f.election.Unanswered()...)
-	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); bring more nodes back, "+
-		"or accept possible data loss with `ferryman failover NODE --primary-is-dead`",
-		f.c.Name(f.From), f.verdict.Reason, strings.Join(nodes, "; "))
+	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); %s",
+		f.c.Name(f.From), f.verdict.Reason, strings.Join(nodes, "; "), remedyForPrimary(f.c,
+			"bring more nodes back, or accept possible data loss with `ferryman failover NODE --primary-is-dead`"))
 }
 
 // commit gives the next epoch to the winner, and records the evidence and any data loss.

@@ -35,9 +35,8 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 				remedy += " (a hung server is restarted once you kill its processes)"
 			}
 			return nil, wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
-				"promoted safely: %s; %s, or accept possible data loss: stop it and run "+
-				"`ferryman failover NODE --primary-is-dead`",
-				n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why, remedy)
+				"promoted safely: %s; %s", n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why,
+				remedyForPrimary(c, remedy+", or accept possible data loss: stop it and run `ferryman failover NODE --primary-is-dead`"))
 		}
 	}
 	if keepsRoleInTurn(c) {

@@ -87,8 +87,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	switch away := c.UnreachableFor(n).Round(time.Second); {
 	case n.Primary:
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
-			"replaced until another node is the primary: bring the host back, or make sure that it is down "+
-			"and run `ferryman failover --primary-is-dead`", n.Name(), away)
+			"replaced until another node is the primary: %s", n.Name(), away, remedyForPrimary(c, confirmPrimaryIsDead))
 	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
 		return awaitStandbyCopy(n)
 	case health.HasOnlyDatabase(c, n):

@@ -64,8 +64,8 @@ func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	restarts, _ := health.CrashLoop(c, primary.Node, svc)
 	if len(c.Steps.FailedPromotions()) >= facts.MaxAttempts || !svc.Up() && restarts >= facts.MaxAttempts {
-		p.wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual; fix it, or "+
-			"accept possible data loss with `ferryman failover NODE --primary-is-dead`", c.PrimaryName())
+		p.wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual; %s", c.PrimaryName(),
+			remedyForPrimary(c, "fix it, or accept possible data loss with `ferryman failover NODE --primary-is-dead`"))
 	}
 }
 

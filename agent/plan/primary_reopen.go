@@ -17,6 +17,9 @@ import (
 	"ferryman/upgrade"
 )
 
+const confirmPrimaryIsDead = "bring its host back, or make sure that it accepts no writes and run " +
+	"`ferryman failover --primary-is-dead`"
+
 // restorePrimary makes the recorded primary writable again after a restart or a fence. No other
 // node can have become the primary, since that takes a newer epoch. The primary may have restarted
 // with less data than a replica, however, and then that replica takes over.
@@ -30,14 +33,13 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			outlook = "no failover will begin automatically; bring its host back"
 		}
 		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; %s",
-			n.Name(), c.UnreachableFor(n).Round(time.Second), outlook)
+			n.Name(), c.UnreachableFor(n).Round(time.Second), remedyForPrimary(c, outlook))
 	case !n.View.Reachable && c.AutomaticFailover() && c.View.Voters() >= 3: // as after a shutdown
 		p.wait("primary-lost", n.ID(), "the primary %s is unreachable, and automatic failover is not active until it "+
-			"has accepted writes; bring its host back, or make sure that it accepts no writes and run "+
-			"`ferryman failover --primary-is-dead`", n.Name())
+			"has accepted writes; %s", n.Name(), remedyForPrimary(c, confirmPrimaryIsDead))
 	case !n.View.Reachable:
-		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
-			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
+		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; %s",
+			n.Name(), remedyForPrimary(c, confirmPrimaryIsDead))
 	case facts.MayBeServing(in) && c.State.Primary.History != "":
 		remedy := "stop it"
 		if c.State.Format >= model.FormatOperations {

@@ -29,8 +29,8 @@ func hideSuperseded(s model.State, v model.View) model.View {
 				in := &svc.Instance
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before, in.Earlier = "", 0, nil, nil
-				in.Reason = "the node will be re-cloned, because `ferryman resume --authoritative` " +
-					"chose another node's data"
+				in.Reason = "the node will be re-cloned, because a restore or `ferryman resume " +
+					"--authoritative` chose other data"
 				if s.Major.Holds(id) {
 					in.Reason = "the node's data are not of the cluster's major version"
 				} else if s.Restore != nil {
@@ -42,6 +42,25 @@ func hideSuperseded(s model.State, v model.View) model.View {
 		v.Nodes[id] = n
 	}
 	return v
+}
+
+// remedyForPrimary returns usual, a remedy for a failed primary that names a failover, unless no
+// other node has the primary's data yet, so that none can be promoted. A restore that is in
+// progress needs the failover as its fence.
+func remedyForPrimary(c *facts.Cluster, usual string) string {
+	s := &c.State
+	mayHaveData := func(n upgrade.Node) bool {
+		return !n.Primary && !n.Member.Witness && (!s.IsSuperseded(n.ID()) || s.Major.Holds(n.ID()))
+	}
+	if len(s.Holders()) == 0 || s.Restore.Open() || slices.ContainsFunc(c.Nodes, mayHaveData) {
+		return usual
+	}
+	restore := ""
+	if len(s.BackupSets()) > 0 {
+		restore = "run `ferryman restore`, "
+	}
+	return "no other node has finished cloning its data, so none can be promoted; recover " + c.PrimaryName() + ", " +
+		restore + "or return to a node's previous data with `ferryman pause` and `ferryman resume --authoritative NODE`"
 }
 
 // awaitsReclone reports whether the update of n to goal can go no further until the primary accepts
