@@ -26,7 +26,7 @@ Use --revoke for a stolen or compromised host, even if it has already left. The
 cluster then rejects all of its keys. Change the database passwords afterwards,
 because the host knows them.`,
 		RunE: func(c *cobra.Command, args []string) error {
-			var costs string
+			var effect, costs string
 			var reserve bool
 			err := k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if len(args) == 0 { // removal is too risky to default to this node
@@ -43,11 +43,15 @@ because the host knows them.`,
 					return err
 				}
 				leaver, _ := report.State.Member(r.Node)
+				effect = describeLeaver(report, leaver)
 				costs, reserve = leaveWarning(report, r.Node), report.State.Major.IsReserve(leaver.ID)
 				return report.State.Takes(r)
 			})
 			if err != nil {
 				return err
+			}
+			if effect != "" {
+				cli.Say(c, "%s", effect)
 			}
 			if costs != "" {
 				cli.Say(c, "warning: %s", costs)
@@ -72,6 +76,20 @@ because the host knows them.`,
 	c.Flags().BoolVar(&r.Revoke, "revoke", false, "also revoke the node's certificate and keys, and unused join tokens")
 	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation, even after a warning")
 	return c
+}
+
+// describeLeaver returns what is special about the removal of m, or "".
+func describeLeaver(r model.Report, m model.Member) string {
+	isPrimary := m.ID != "" && m.ID == r.State.Primary.Node && r.State.Standby == nil
+	switch reachable := r.View.Nodes[m.ID].Reachable; {
+	case isPrimary && reachable:
+		return m.Name + " is the primary; a switchover comes first, which interrupts writes briefly"
+	case isPrimary:
+		return m.Name + " is the primary and is unreachable; it stays until it returns or a failover replaces it"
+	case m.ID != "" && !reachable && !m.Witness:
+		return m.Name + " is unreachable, so Ferryman cannot stop its database; make sure that no client uses it"
+	}
+	return ""
 }
 
 // leaveWarning returns a warning about the effect of a node's removal on the quorum, or "". With

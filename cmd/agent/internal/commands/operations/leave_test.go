@@ -53,3 +53,26 @@ func TestLeaveWarnsAboutQuorum(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaveDescribesAPrimaryOrUnreachableNode(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		leaver    model.Member
+		reachable bool
+		want      string
+	}{
+		{model.Member{ID: "primary"}, true, "a switchover comes first"},
+		{model.Member{ID: "primary"}, false, "a failover replaces it"},
+		{model.Member{ID: "replica"}, true, ""},
+		{model.Member{ID: "replica"}, false, "cannot stop its database"},
+		{model.Member{ID: "witness", Witness: true}, false, ""},
+		{model.Member{}, false, ""}, // an unknown name
+	} {
+		var r model.Report
+		r.State.Primary.Node = "primary"
+		r.View.Nodes = map[model.NodeID]model.NodeView{test.leaver.ID: {Reachable: test.reachable}}
+		if got := describeLeaver(r, test.leaver); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+			t.Errorf("%q, reachable = %t: got %q, want %q", test.leaver.ID, test.reachable, got, test.want)
+		}
+	}
+}
