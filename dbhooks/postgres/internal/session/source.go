@@ -57,7 +57,8 @@ func (s *Source) Blame(ctx context.Context, result model.Result, err error) (mod
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	if s.Query(ctx, "select", nil) != nil {
-		err = fmt.Errorf("lost the connection to the replication source %s: %w", s.Addr, err)
+		err = fmt.Errorf("lost the connection to the replication source %s: %w; if that recurs, check the "+
+			"network and the source's server log", s.Addr, err)
 		result.Blockers = []string{err.Error()}
 	}
 	return result, err
