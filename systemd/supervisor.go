@@ -17,6 +17,7 @@ import (
 
 	"ferryman/internal/host/child"
 	"ferryman/internal/host/filelock"
+	"ferryman/internal/host/glob"
 	"ferryman/internal/host/proc"
 	"ferryman/internal/wait"
 )
@@ -102,7 +103,7 @@ func (s *Supervisor) wake() {
 }
 
 func (s *Supervisor) adopt() error {
-	paths, err := filepath.Glob(filepath.Join(s.dir, "*"+recordSuffix))
+	paths, err := glob.In(s.dir, "*"+recordSuffix)
 	if err != nil {
 		return err
 	}

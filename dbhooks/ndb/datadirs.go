@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -253,7 +254,7 @@ func (d *dataNode) explainPaths(v snapshot, id int, f failure) string {
 // available while the cluster is down. The format is undocumented, so only messages rely on it.
 func dictionaryFiles(fileSystem string) (files []string) {
 	const nameKey, lengthSize = "\x00\x01\x00\x64", 4
-	objects, _ := filepath.Glob(filepath.Join(fileSystem, "D1/DBDICT/T*/S0.TableList"))
+	objects, _ := glob.In(fileSystem, "D1/DBDICT/T*/S0.TableList")
 	for _, object := range objects {
 		f, err := os.Open(object)
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -166,7 +167,7 @@ func (d *dataNode) checkRedoLog(v snapshot, own configini.Params) error {
 
 // unwrittenSize returns how much more disk space the sparse redo log of a node will take.
 func unwrittenSize(dir string) (size model.Bytes) {
-	files, _ := filepath.Glob(filepath.Join(dir, "D*/DBLQH/*.FragLog"))
+	files, _ := glob.In(dir, "D*/DBLQH/*.FragLog")
 	for _, file := range files {
 		var stat syscall.Stat_t
 		if syscall.Stat(file, &stat) == nil {

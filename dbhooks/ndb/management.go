@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -320,7 +320,7 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 }
 
 func (m *managementNode) cachedFiles() []string {
-	files, _ := filepath.Glob(m.path(cacheDir + "/ndb_*_config.bin.*"))
+	files, _ := glob.In(m.path(cacheDir), "ndb_*_config.bin.*")
 	return files
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/internal/host/glob"
 	"ferryman/internal/host/proc"
 	"ferryman/internal/wait"
 )
@@ -96,7 +97,7 @@ func (s *service) defaultsFlag() string { return "--defaults-file=" + s.path(opt
 // hasPIDFile reports whether a PID file in the data directory names a process. The working
 // directory of a process that runs with another group cannot be read.
 func (s *service) hasPIDFile(pid int) bool {
-	files, _ := filepath.Glob(s.path("*.pid"))
+	files, _ := glob.In(s.cfg.Dir, "*.pid")
 	return slices.ContainsFunc(files, func(file string) bool { return readNumber(file) == pid })
 }
 

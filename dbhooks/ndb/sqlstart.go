@@ -15,6 +15,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -189,7 +190,7 @@ func (s *sqlNode) initialize(ctx context.Context, home string) error {
 	}
 	// Each attempt has a directory of its own, because the mysqld of an interrupted one may still
 	// run.
-	leftovers, _ := filepath.Glob(s.path("initializing-*"))
+	leftovers, _ := glob.In(s.cfg.Dir, "initializing-*")
 	for _, dir := range leftovers {
 		_ = os.RemoveAll(dir)
 	}

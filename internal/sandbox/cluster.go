@@ -26,6 +26,7 @@ import (
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/host/child"
 	"ferryman/internal/host/filelock"
+	"ferryman/internal/host/glob"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -250,7 +251,7 @@ func (s *Cluster) Destroy() error {
 // the directory.
 func (s *Cluster) leave() error {
 	errs := []error{s.end(), os.RemoveAll(filepath.Join(s.Dir, "artefacts"))}
-	releases, _ := filepath.Glob(filepath.Join(s.Dir, "hosts", "*", "data", "releases"))
+	releases, _ := glob.In(s.Dir, "hosts/*/data/releases")
 	for _, dir := range releases {
 		errs = append(errs, os.RemoveAll(dir))
 	}

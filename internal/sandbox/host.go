@@ -15,6 +15,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
+	"ferryman/internal/host/glob"
 )
 
 // DropInDir is the directory for drop-in files of the agents' configuration.
@@ -101,7 +102,7 @@ func Environment() []string {
 
 // addresses returns the peer addresses of all hosts ever created.
 func (s *Cluster) addresses() ([]string, error) {
-	files, err := filepath.Glob(filepath.Join(s.Dir, "hosts", "*", "address"))
+	files, err := glob.In(s.Dir, "hosts/*/address")
 	if err != nil {
 		return nil, err
 	}

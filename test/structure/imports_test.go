@@ -50,6 +50,7 @@ var folders = []struct {
 	{"internal/host/child", nil},
 	{"internal/host/filelock", nil},
 	{"internal/host/diskspace", nil},
+	{"internal/host/glob", nil},
 	{"internal/host/osinfo", nil},
 	{"internal/host/turnlock", nil},
 	{"internal/text/spelling", nil},
@@ -553,7 +554,8 @@ var modules = map[string][]string{
 var (
 	osHelpers = []string{
 		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
-		"internal/host/hostname", "internal/host/mounts", "internal/host/proc", "dbhooks/internal/files", "dbhooks/internal/locked",
+		"internal/host/glob", "internal/host/hostname", "internal/host/mounts", "internal/host/proc",
+		"dbhooks/internal/files", "dbhooks/internal/locked",
 	}
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",

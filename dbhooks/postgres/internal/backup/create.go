@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
+	"ferryman/internal/host/glob"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -399,7 +399,7 @@ func (j *Job) programFor(ctx context.Context, major int) (string, error) {
 	programs := []string{own, subprocess.FindInstalled("/usr", strconv.Itoa(major))}
 	const store = "/releases/postgresql/" // after a major upgrade, it may still have the other version's tarball
 	if root, _, stored := strings.Cut(own, store); stored {
-		others, _ := filepath.Glob(fmt.Sprint(root, store, major, ".*/bin/postgres"))
+		others, _ := glob.In(root+store, strconv.Itoa(major)+".*/bin/postgres")
 		programs = append(programs, others...)
 	}
 	for _, program := range programs {

@@ -19,6 +19,7 @@ import (
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/rdb"
 	"ferryman/internal/host/diskspace"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -200,7 +201,7 @@ func (d *Dir) SnapshotFits() bool {
 
 // SizeOf returns the size of the newest file that matches pattern. A crash can leave older ones.
 func (d *Dir) SizeOf(pattern string) model.Bytes {
-	names, err := filepath.Glob(filepath.Join(d.path, pattern))
+	names, err := glob.In(d.path, pattern)
 	if err != nil {
 		return 0
 	}

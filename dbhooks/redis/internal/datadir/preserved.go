@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis/internal/aof"
 	"ferryman/dbhooks/redis/internal/conf"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -24,7 +25,7 @@ const (
 
 // ListPreserved lists the preserved data, oldest first.
 func (d *Dir) ListPreserved() []model.Aside {
-	names, err := filepath.Glob(filepath.Join(d.path, AsidePrefix+"*"))
+	names, err := glob.In(d.path, AsidePrefix+"*")
 	if err != nil {
 		return nil
 	}
