@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"ferryman/agent/cluster"
 )
 
@@ -69,26 +71,59 @@ func TestAddressChangesDuringReplication(t *testing.T) {
 	alternate(func(address string) error { return first.node.SetAddress(ctx, follower.id, address) })
 }
 
-// A request to the old address that is still waiting for its response must not delay the change.
-func TestAddressChangeDoesNotWaitForTheOldAddress(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, 3)
-		at, leader := g.leader()
-		moved := g.others(at)[0]
-		g.network.Isolate(moved.address)
-		g.propose(leader, "unanswered")
-		synctest.Wait()
+// interrupted is a snapshot store that calls interrupt when a snapshot arrives.
+type interrupted struct {
+	raft.SnapshotStore
+	interrupt func()
+}
 
-		began := time.Now()
-		if err := at.node.SetAddress(t.Context(), moved.id, "moved:7400"); err != nil {
-			t.Fatal(err)
-		}
-		if took := time.Since(began); took > 0 {
-			t.Errorf("the change waited for %s of virtual time", took)
-		}
-		g.halt(moved)
-		moved.address = "moved:7400"
-		g.start(moved)
-		g.until("the moved node catches up", func() bool { return moved.machine.has("unanswered") })
-	})
+func (s interrupted) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, transport raft.Transport,
+) (raft.SnapshotSink, error) {
+	s.interrupt()
+	return s.SnapshotStore.Create(version, index, term, c, at, transport)
+}
+
+// Requests to the old address that get no response must not delay the change.
+func TestAddressChangeDoesNotWaitForTheOldAddress(t *testing.T) {
+	for name, duringSnapshot := range map[string]bool{"log entries": false, "a snapshot": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cfg := cluster.NewConfig()
+				cfg.SnapshotThreshold, cfg.SnapshotInterval = 20, 100*time.Millisecond
+				g := newPacedGroup(t, cfg, 4, 3)
+				at, leader := g.leader()
+				for range 100 {
+					g.propose(leader, "x")
+				}
+				g.until("the log is compacted", func() bool { first, _ := at.stores.Logs.FirstIndex(); return first > 20 })
+
+				moved, old := g.members[3], g.members[3].address
+				disconnect := func() { g.network.Isolate(old) }
+				if duringSnapshot {
+					g.halt(moved)
+					moved.stores.Snapshots = interrupted{moved.stores.Snapshots, sync.OnceFunc(disconnect)}
+					g.start(moved)
+				}
+				if _, err := leader.AddNonvoter(t.Context(), moved.id, old); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(5 * time.Second)
+				disconnect()
+				g.propose(leader, "unanswered")
+				synctest.Wait()
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				began := time.Now()
+				if err := at.node.SetAddress(ctx, moved.id, "moved:7400"); err != nil || time.Since(began) > 0 {
+					t.Fatalf("the change returned %v after %s of virtual time", err, time.Since(began))
+				}
+				g.halt(moved)
+				moved.address = "moved:7400"
+				g.start(moved)
+				g.until("the moved node catches up", func() bool { return moved.machine.has("unanswered") })
+			})
+		})
+	}
 }

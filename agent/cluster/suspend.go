@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -21,7 +22,10 @@ func (l *leadership) changingAddress(s Server, submit func(uint64) raft.IndexFut
 		t, old := l.node.replication, endpoint{raft.ServerID(s.ID), raft.ServerAddress(s.Address)}
 		defer t.suspend(old)()
 		l.announceCommit() // raft's next request shows that it has handled the last response
-		t.awaitHandled(l.ctx, old)
+		// A pipeline to a silent address can block for long. It has no responses to handle then.
+		ctx, cancel := context.WithTimeout(l.ctx, commitTimeout)
+		defer cancel()
+		t.awaitHandled(ctx, old)
 		f := submit(prev)
 		l.announceCommit() // raft may have tried to send the change itself to the old address
 		_ = f.Error()      // the caller reads it again
@@ -34,7 +38,7 @@ type endpoint struct {
 	address raft.ServerAddress
 }
 
-// suspendable is a transport that can withhold an endpoint's responses to log entries from raft.
+// suspendable is a transport that can withhold an endpoint's responses to entries and snapshots.
 type suspendable struct {
 	rpcs
 
@@ -102,11 +106,23 @@ func (t *suspendable) AppendEntries(
 	if isHeartbeatRequest(req) { // their goroutine always takes the lock
 		return t.rpcs.AppendEntries(id, to, req, resp)
 	}
-	t.endHandling(endpoint{id, to})
-	if err := t.rpcs.AppendEntries(id, to, req, resp); err != nil {
+	return t.call(endpoint{id, to}, func() error { return t.rpcs.AppendEntries(id, to, req, resp) })
+}
+
+func (t *suspendable) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
+	return t.call(endpoint{id, to}, func() error { return t.rpcs.InstallSnapshot(id, to, req, resp, data) })
+}
+
+// call sends a request of raft's goroutine for e, which has thus handled the previous response.
+func (t *suspendable) call(e endpoint, send func() error) error {
+	t.endHandling(e)
+	if err := send(); err != nil {
 		return err
 	}
-	return t.beginHandling(endpoint{id, to})
+	return t.beginHandling(e)
 }
 
 func (t *suspendable) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {
