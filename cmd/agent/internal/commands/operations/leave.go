@@ -50,7 +50,7 @@ because the host knows them.`,
 			if err != nil {
 				return err
 			}
-			if effect != "" {
+			if effect != "" && !r.Revoke { // a revocation takes effect at once, or is refused
 				cli.Say(c, "%s", effect)
 			}
 			if costs != "" {
@@ -80,14 +80,14 @@ because the host knows them.`,
 
 // describeLeaver returns what is special about the removal of m, or "".
 func describeLeaver(r model.Report, m model.Member) string {
-	isPrimary := m.ID != "" && m.ID == r.State.Primary.Node && r.State.Standby == nil
-	switch reachable := r.View.Nodes[m.ID].Reachable; {
-	case isPrimary && reachable:
-		return m.Name + " is the primary; a switchover comes first, which interrupts writes briefly"
-	case isPrimary:
+	isPrimary, v := m.ID != "" && m.ID == r.State.Primary.Node && r.State.Standby == nil, r.View.Nodes[m.ID]
+	switch unreachable := !v.Reachable && (v.Known || v.Error != ""); { // a new leader may not have asked yet
+	case isPrimary && unreachable:
 		return m.Name + " is the primary and is unreachable; it stays until it returns or a failover replaces it"
-	case m.ID != "" && !reachable && !m.Witness:
-		return m.Name + " is unreachable, so Ferryman cannot stop its database; make sure that no client uses it"
+	case isPrimary:
+		return m.Name + " is the primary; it leaves only after a switchover, which interrupts writes briefly"
+	case unreachable && !m.Witness:
+		return m.Name + " is unreachable; its database is stopped only if its agent returns, so make sure that no client uses it"
 	}
 	return ""
 }

@@ -56,23 +56,24 @@ func TestLeaveWarnsAboutQuorum(t *testing.T) {
 
 func TestLeaveDescribesAPrimaryOrUnreachableNode(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct {
-		leaver    model.Member
-		reachable bool
-		want      string
+	up, down := model.NodeView{Known: true, Reachable: true}, model.NodeView{Known: true}
+	for name, test := range map[string]struct {
+		leaver model.Member
+		view   model.NodeView
+		want   string
 	}{
-		{model.Member{ID: "primary"}, true, "a switchover comes first"},
-		{model.Member{ID: "primary"}, false, "a failover replaces it"},
-		{model.Member{ID: "replica"}, true, ""},
-		{model.Member{ID: "replica"}, false, "cannot stop its database"},
-		{model.Member{ID: "witness", Witness: true}, false, ""},
-		{model.Member{}, false, ""}, // an unknown name
+		"the primary":                {model.Member{ID: "primary"}, up, "only after a switchover"},
+		"an unreachable primary":     {model.Member{ID: "primary"}, down, "a failover replaces it"},
+		"a replica":                  {model.Member{ID: "replica"}, up, ""},
+		"an unreachable replica":     {model.Member{ID: "replica"}, down, "only if its agent returns"},
+		"a replica not yet observed": {model.Member{ID: "replica"}, model.NodeView{}, ""},
+		"an unreachable witness":     {model.Member{ID: "witness", Witness: true}, down, ""},
+		"an unknown name":            {model.Member{}, model.NodeView{}, ""},
 	} {
 		var r model.Report
-		r.State.Primary.Node = "primary"
-		r.View.Nodes = map[model.NodeID]model.NodeView{test.leaver.ID: {Reachable: test.reachable}}
+		r.State.Primary.Node, r.View.Nodes = "primary", map[model.NodeID]model.NodeView{test.leaver.ID: test.view}
 		if got := describeLeaver(r, test.leaver); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
-			t.Errorf("%q, reachable = %t: got %q, want %q", test.leaver.ID, test.reachable, got, test.want)
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
 	}
 }
