@@ -148,8 +148,8 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is leaving the cluster"})
 	case !c.PrimaryReachable():
-		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave while it is unreachable; start its "+
-			"agent, or make sure that it is down and run `ferryman failover --primary-is-dead`", n.Name())
+		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave while it is unreachable; %s", n.Name(),
+			remedyForPrimary(c, "start its agent, or make sure that it is down and run `ferryman failover --primary-is-dead`"))
 	default:
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
 			"repair a replica or add a node", n.Name(), why)

@@ -45,14 +45,15 @@ func hideSuperseded(s model.State, v model.View) model.View {
 }
 
 // remedyForPrimary returns usual, a remedy for a failed primary that names a failover, unless no
-// other node has the primary's data yet, so that none can be promoted. A restore that is in
-// progress needs the failover as its fence.
+// other node has the primary's data yet, so that none can be promoted. An uncommitted restore needs
+// the failover as its fence.
 func remedyForPrimary(c *facts.Cluster, usual string) string {
 	s := &c.State
 	mayHaveData := func(n upgrade.Node) bool {
-		return !n.Primary && !n.Member.Witness && (!s.IsSuperseded(n.ID()) || s.Major.Holds(n.ID()))
+		lacksData := s.IsSuperseded(n.ID()) || n.Member.Lost || n.View.Reachable && !c.ServiceOn(n).Instance.Initialised
+		return !n.Primary && !n.Member.Witness && (!lacksData || s.Major.Holds(n.ID()))
 	}
-	if len(s.Holders()) == 0 || s.Restore.Open() || slices.ContainsFunc(c.Nodes, mayHaveData) {
+	if len(s.Superseded) == 0 || s.Restore.Open() && !s.Restore.Committed() || slices.ContainsFunc(c.Nodes, mayHaveData) {
 		return usual
 	}
 	restore := ""

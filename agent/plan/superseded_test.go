@@ -22,6 +22,7 @@ func TestPrimaryIsLostBeforeItsDataWereCloned(t *testing.T) {
 		"with backups":          {superseding(lost(backedUp(nil)), "n2", "n3"), []string{restore, resume}},
 		"without backups":       {superseding(lost(calm(3)), "n2", "n3"), []string{resume}},
 		"during a failover":     {superseding(safe(3), "n2", "n3").says("n2", "h", 70).says("n3", "h", 70), []string{resume}},
+		"a new node is empty":   {superseding(empty(lost(calm(3)), "n2"), "n3"), []string{resume}},
 		"one node has the data": {superseding(lost(backedUp(nil)), "n3"), []string{failover}},
 	} {
 		var got string
