@@ -15,6 +15,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/redis"
+	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
@@ -144,7 +145,7 @@ const ReleasesEnv = "FERRYMAN_REDIS_RELEASES"
 
 func NewRedisEngine() (Engine, error) {
 	if dir := os.Getenv(ReleasesEnv); dir != "" {
-		archives, err := filepath.Glob(filepath.Join(dir, "redis-*.tar.gz"))
+		archives, err := glob.In(dir, "redis-*.tar.gz")
 		if err != nil || len(archives) != 2 {
 			return nil, fmt.Errorf("%s=%s contains %d release tarballs instead of two; "+
 				"create them with scripts/redis-releases", ReleasesEnv, dir, len(archives))

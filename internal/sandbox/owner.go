@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"ferryman/internal/host/filelock"
+	"ferryman/internal/host/glob"
 )
 
 // OwnerFile is locked for the lifetime of the demo's main process. If the file exists but is not
@@ -37,7 +38,7 @@ func (s *Cluster) disown() error {
 
 // sweep cleans up after killed demos under root and reports each one.
 func sweep(root string, w io.Writer) error {
-	owners, err := filepath.Glob(filepath.Join(root, dirPattern, OwnerFile))
+	owners, err := glob.In(root, dirPattern+"/"+OwnerFile)
 	if err != nil {
 		return err
 	}
