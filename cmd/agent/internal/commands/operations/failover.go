@@ -5,15 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
-	"ferryman/internal/wait"
 	"ferryman/model"
 
 	"github.com/spf13/cobra"
@@ -48,13 +45,20 @@ confirmation. It then kills the primary's database. In a script, pass
 				r.Node = args[0]
 			}
 			return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, report model.Report) error {
+				next := func() (model.Report, error) { return k.Report(c, client) }
 				err := checkFailoverAllowed(report, r)
+				if r.Dead && errors.Is(err, errPrimaryServes) {
+					if report, err = awaitNewsOfPrimary(c.Context(), report, next); err != nil {
+						return err
+					}
+					err = checkFailoverAllowed(report, r)
+				}
 				if errors.Is(err, errPrimaryServes) || err == nil && r.AcceptLoss {
 					err = confirmForcedFailover(c, report, r, err)
 					r.Dead, r.AcceptLoss = false, true // its agent must confirm the fence
 				}
 				if err == nil && r.Dead {
-					err = checkPrimaryIsSilent(c.Context(), report, func() (model.Report, error) { return k.Report(c, client) })
+					err = checkPrimaryIsSilent(c.Context(), report, next)
 				}
 				if err != nil {
 					return err
@@ -158,58 +162,6 @@ func checkFailoverAllowed(r model.Report, req model.Request) error {
 		return nil
 	}
 	return plan.CheckFailoverDelay(r)
-}
-
-// reportDelay exceeds the time within which a replica's position reaches the leader's report.
-const reportDelay = 2500 * time.Millisecond
-
-// checkPrimaryIsSilent refuses to take a primary for dead while replicas receive its writes, as
-// when only its agent is down. They must advance twice, because the first time may be old news.
-func checkPrimaryIsSilent(ctx context.Context, r model.Report, next func() (model.Report, error)) error {
-	s := r.State
-	if r.View.Nodes[s.Primary.Node].Reachable || s.Failover != nil && s.Failover.Proof != "" {
-		return nil
-	}
-	advancing := streamingReplicas(r)
-	for round := 0; round < 2 && len(advancing) > 0; round++ {
-		if !wait.Sleep(ctx, reportDelay) {
-			return ctx.Err()
-		}
-		later, err := next()
-		if err != nil {
-			return err
-		}
-		// The request names no epoch, so it would declare whichever node is then the primary dead.
-		if p := later.State.Primary; p.Epoch != s.Primary.Epoch || later.View.Nodes[p.Node].Reachable {
-			return fmt.Errorf("%w: the primary has returned or was replaced meanwhile, and is now %s; "+
-				"check `ferryman status` before you try again", model.ErrRefused, cli.PrimaryOf(later))
-		}
-		before := advancing
-		advancing = streamingReplicas(later)
-		maps.DeleteFunc(advancing, func(name string, position uint64) bool {
-			old, known := before[name]
-			return !known || position <= old
-		})
-	}
-	if len(advancing) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: the database on %s is still running and sends new data to %s, so a failover would cause "+
-		"split brain; start the agent on %[2]s, or power off or disconnect its host and try again",
-		model.ErrRefused, cli.PrimaryOf(r), strings.Join(slices.Sorted(maps.Keys(advancing)), " and "))
-}
-
-// streamingReplicas returns the positions of the nodes that stream from the primary, by name.
-func streamingReplicas(r model.Report) map[string]uint64 {
-	primary, positions := r.State.Primary, map[string]uint64{}
-	for id, v := range r.View.Nodes {
-		svc, _ := v.Status.Service(primary.Slot)
-		isSource := func(s model.Service) bool { return s.Address == svc.Instance.Following }
-		if v.Reachable && svc.Instance.Streaming && slices.ContainsFunc(r.State.Members[primary.Node].Services, isSource) {
-			positions[r.State.Members[id].Name] = svc.Instance.Position
-		}
-	}
-	return positions
 }
 
 // confirmForcedFailover states what a failover from a running primary loses. Unless req accepts

@@ -70,6 +70,45 @@ func TestCheckPrimaryIsSilent(t *testing.T) {
 	}
 }
 
+func TestPrimaryThatWasJustPoweredOffIsPolledAgain(t *testing.T) {
+	t.Parallel()
+	asked := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	report := func(epoch uint64, v model.NodeView) (r model.Report) {
+		r.Time, r.State.Primary = asked, model.Primary{Node: "1", Slot: "db", Epoch: epoch}
+		r.State.Members = map[model.NodeID]model.Member{"1": {ID: "1", Name: "n1"}}
+		v.Status.Services = []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: model.Instance{Running: true, Writable: true}}}
+		r.View.Nodes = map[model.NodeID]model.NodeView{"1": v}
+		return r
+	}
+	stale := report(1, model.NodeView{Known: true, Reachable: true, Contact: asked.Add(-time.Second)})
+	for name, tt := range map[string]struct {
+		later   model.Report
+		refusal string
+	}{
+		"its next poll fails":           {report(1, model.NodeView{Known: true, Error: "timeout"}), ""},
+		"it responds again":             {report(1, model.NodeView{Known: true, Reachable: true, Contact: asked.Add(time.Second)}), "accepts writes"},
+		"a new leader has yet to ask":   {report(1, model.NodeView{}), "accepts writes"},
+		"another node has replaced it":  {report(2, model.NodeView{Known: true, Error: "timeout"}), "was replaced"},
+		"the leader learns nothing new": {stale, "accepts writes"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			polled := time.Now().Add(2 * time.Second)
+			r, err := awaitNewsOfPrimary(t.Context(), stale, func() (model.Report, error) {
+				if time.Now().Before(polled) {
+					return stale, nil
+				}
+				return tt.later, nil
+			})
+			if err == nil {
+				err = checkFailoverAllowed(r, model.Request{Dead: true})
+			}
+			if (err == nil) != (tt.refusal == "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+				t.Errorf("%s: got %v, want %q", name, err, tt.refusal)
+			}
+		})
+	}
+}
+
 func TestCheckFailoverAllowed(t *testing.T) {
 	t.Parallel()
 	report := func(reachable, writable bool, waits ...model.Wait) model.Report {

@@ -22,6 +22,9 @@ func leaveCommand() *cobra.Command {
 its agent exits. The data stay on its disk. For temporary maintenance, use
 "ferryman stop" instead.
 
+If the removal weakens the quorum, the command warns. It asks for confirmation only
+on a terminal; in a script, it proceeds.
+
 Use --revoke for a stolen or compromised host, even if it has already left. The
 cluster then rejects all of its keys. Change the database passwords afterwards,
 because the host knows them.`,
@@ -80,8 +83,8 @@ because the host knows them.`,
 
 // describeLeaver returns what is special about the removal of m, or "".
 func describeLeaver(r model.Report, m model.Member) string {
-	isPrimary, v := m.ID != "" && m.ID == r.State.Primary.Node && r.State.Standby == nil, r.View.Nodes[m.ID]
-	switch unreachable := !v.Reachable && (v.Known || v.Error != ""); { // a new leader may not have asked yet
+	isPrimary := m.ID != "" && m.ID == r.State.Primary.Node && r.State.Standby == nil
+	switch unreachable := isUnreachable(r.View.Nodes[m.ID]); {
 	case isPrimary && unreachable:
 		return m.Name + " is the primary and is unreachable; it stays until it returns or a failover replaces it"
 	case isPrimary:
