@@ -1,10 +1,12 @@
 package plan
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -56,12 +58,19 @@ func remedyForPrimary(c *facts.Cluster, usual string) string {
 	if len(s.Superseded) == 0 || s.Restore.Open() && !s.Restore.Committed() || slices.ContainsFunc(c.Nodes, mayHaveData) {
 		return usual
 	}
-	restore := ""
+	var restore, delay, force string
 	if len(s.BackupSets()) > 0 {
 		restore = "run `ferryman restore`, "
 	}
-	return "no other node has finished cloning its data, so none can be promoted; recover " + c.PrimaryName() + ", " +
-		restore + "or return to a node's previous data with `ferryman pause` and `ferryman resume --authoritative NODE`"
+	if operation.Admit(s, c.Now, operation.Requests[model.RequestUnmanage]) != nil {
+		delay = fmt.Sprintf(" (accepted once this has lasted for %s)", c.Policy.SwitchoverTimeout)
+	}
+	if !c.PrimaryReachable() {
+		force = fmt.Sprintf(", adding --force once you are sure that %s is down", c.PrimaryName())
+	}
+	return fmt.Sprintf("no other node has finished cloning its data, so none can be promoted; recover %s, %sor return to "+
+		"a node's previous data with `ferryman pause`%s and `ferryman resume --authoritative NODE`%s",
+		c.PrimaryName(), restore, delay, force)
 }
 
 // awaitsReclone reports whether the update of n to goal can go no further until the primary accepts

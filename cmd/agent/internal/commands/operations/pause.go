@@ -27,7 +27,7 @@ The command returns once the pause is in effect on every node. It can be repeate
 				}
 				if _, pending := cli.AwaitSettled(ctx, client, cli.PausePending); pending != "" {
 					return fmt.Errorf("the pause is recorded but not yet in effect on every node: %s; "+
-						"repeat the command to keep waiting", pending)
+						"repeat the command to keep waiting, unless it lists only hosts that are certainly down", pending)
 				}
 				cli.Say(c, "Ferryman is paused: there is no failover or repair until `ferryman resume`")
 				return nil
