@@ -18,10 +18,12 @@ import (
 // reportDelay exceeds the time within which a replica's position reaches the leader's report.
 const reportDelay = 2500 * time.Millisecond
 
-// awaitNewsOfPrimary returns a report in which the leader has polled the primary since r, or r if
+// awaitNewsOfPrimary returns a report in which the leader has polled the primary again, or r if
 // that takes too long. A script may declare the primary dead right after powering it off.
 func awaitNewsOfPrimary(ctx context.Context, r model.Report, next func() (model.Report, error)) (model.Report, error) {
-	for began := time.Now(); time.Since(began) < 2*reportDelay; {
+	// The leader published r some time ago, so only the next report's time is known to lie ahead.
+	since := r.Time
+	for began := time.Now(); time.Since(began) < 4*reportDelay; {
 		if !wait.Sleep(ctx, cli.PollEvery) {
 			return r, ctx.Err()
 		}
@@ -31,7 +33,11 @@ func awaitNewsOfPrimary(ctx context.Context, r model.Report, next func() (model.
 			return r, err
 		case later.State.Primary.Epoch != r.State.Primary.Epoch:
 			return r, primaryChanged(later)
-		case isUnreachable(v) || v.Reachable && v.Contact.After(r.Time):
+		case isUnreachable(v):
+			return later, nil
+		case since.Equal(r.Time):
+			since = later.Time
+		case v.Reachable && v.Contact.After(since):
 			return later, nil
 		}
 	}

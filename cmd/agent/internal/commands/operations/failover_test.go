@@ -70,35 +70,44 @@ func TestCheckPrimaryIsSilent(t *testing.T) {
 	}
 }
 
+// The leader publishes a report every second and then polls the nodes, so each report has the
+// responses of the second before. The host is powered off between two polls.
 func TestPrimaryThatWasJustPoweredOffIsPolledAgain(t *testing.T) {
 	t.Parallel()
-	asked := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	report := func(epoch uint64, v model.NodeView) (r model.Report) {
-		r.Time, r.State.Primary = asked, model.Primary{Node: "1", Slot: "db", Epoch: epoch}
-		r.State.Members = map[model.NodeID]model.Member{"1": {ID: "1", Name: "n1"}}
-		v.Status.Services = []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: model.Instance{Running: true, Writable: true}}}
-		r.View.Nodes = map[model.NodeID]model.NodeView{"1": v}
-		return r
-	}
-	stale := report(1, model.NodeView{Known: true, Reachable: true, Contact: asked.Add(-time.Second)})
+	const noticed = 3 * time.Second // the next poll has timed out
 	for name, tt := range map[string]struct {
-		later   model.Report
+		alive   bool
+		later   func(*model.Report)
 		refusal string
 	}{
-		"its next poll fails":           {report(1, model.NodeView{Known: true, Error: "timeout"}), ""},
-		"it responds again":             {report(1, model.NodeView{Known: true, Reachable: true, Contact: asked.Add(time.Second)}), "accepts writes"},
-		"a new leader has yet to ask":   {report(1, model.NodeView{}), "accepts writes"},
-		"another node has replaced it":  {report(2, model.NodeView{Known: true, Error: "timeout"}), "was replaced"},
-		"the leader learns nothing new": {stale, "accepts writes"},
+		"its next poll fails":           {false, func(r *model.Report) { r.View.Nodes["1"] = model.NodeView{Known: true} }, ""},
+		"it keeps responding":           {true, func(*model.Report) { t.Error("the refusal took too long") }, "accepts writes"},
+		"a new leader has yet to ask":   {false, func(r *model.Report) { r.View.Nodes["1"] = model.NodeView{} }, "accepts writes"},
+		"another node has replaced it":  {false, func(r *model.Report) { r.State.Primary.Epoch++ }, "was replaced"},
+		"the leader learns nothing new": {false, func(*model.Report) {}, "accepts writes"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			polled := time.Now().Add(2 * time.Second)
-			r, err := awaitNewsOfPrimary(t.Context(), stale, func() (model.Report, error) {
-				if time.Now().Before(polled) {
-					return stale, nil
+			began := time.Now()
+			next := func() (r model.Report, _ error) {
+				r.Time, r.State.Primary = time.Now().Truncate(time.Second), model.Primary{Node: "1", Slot: "db", Epoch: 1}
+				polled := r.Time.Add(-time.Second)
+				if !tt.alive && polled.After(began) {
+					polled = began
 				}
-				return tt.later, nil
-			})
+				r.State.Members = map[model.NodeID]model.Member{"1": {ID: "1", Name: "n1"}}
+				r.View.Nodes = map[model.NodeID]model.NodeView{"1": {
+					Known: true, Reachable: true, Contact: polled.Add(20 * time.Millisecond),
+					Status: model.NodeStatus{Services: []model.ServiceStatus{
+						{Service: model.Service{Slot: "db"}, Instance: model.Instance{Running: true, Writable: true}}}},
+				}}
+				if time.Since(began) >= noticed {
+					tt.later(&r)
+				}
+				return r, nil
+			}
+			time.Sleep(500 * time.Millisecond)
+			first, _ := next()
+			r, err := awaitNewsOfPrimary(t.Context(), first, next)
 			if err == nil {
 				err = checkFailoverAllowed(r, model.Request{Dead: true})
 			}
