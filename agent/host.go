@@ -126,7 +126,8 @@ func (h *host) mountProblem(i config.Instance, databases ...model.ServiceStatus)
 	if bus, ok := h.units.(*systemd.Bus); ok && err == nil && h.guard != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		if guard, _ := bus.Status(ctx, i.GuardUnit()); guard.PID > 0 {
+		// While the unit starts, its process shows the mounts of a half-built sandbox.
+		if guard, _ := bus.Status(ctx, i.GuardUnit()); guard.State == systemd.StateRunning && guard.PID > 0 {
 			err = mounts.CheckCurrent("the guard", guard.PID)
 		}
 	}
