@@ -17,6 +17,10 @@ const FormatOperations = 4
 // has not been deployed.
 const FormatReverts = 5
 
+// FormatConsents is the first state format that records what an operator has consented to, and what
+// a planned action has to leave intact.
+const FormatConsents = 6
+
 // State is the cluster state that the agents replicate with Raft. It is immutable: state.Apply
 // returns a new value, so readers need no lock.
 type State struct {
