@@ -251,6 +251,7 @@ var folders = []struct {
 	{"systemd", []string{"internal/wait"}},
 	{"systemd/fake", []string{"systemd"}},
 
+	{"internal/rules/ancestry", []string{"model"}},
 	{"internal/rules/election", []string{"model"}},
 	{"upgrade", []string{"model", "internal/rules/election"}},
 	{"upgrade/install", []string{"model", "internal/wait"}},
@@ -293,7 +294,7 @@ var folders = []struct {
 		states + "steps", states + "topology", states + "txn", "internal/rules/operation",
 	}},
 	{"agent/plan/internal/layout", []string{"model"}},
-	{"agent/plan/internal/steplog", []string{"model"}},
+	{"agent/plan/internal/steplog", []string{"model", "internal/rules/ancestry"}},
 	{"agent/plan/internal/facts", []string{
 		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/operation",
 	}},
@@ -560,7 +561,7 @@ var (
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
-		"internal/rules/operation",
+		"internal/rules/ancestry", "internal/rules/operation",
 		states + "txn", states + "primary", states + "backups", states + "major", states + "rollout",
 		states + "standby", states + "topology", states + "document", states + "majorundo", states + "members",
 		states + "noderequests", states + "steps", topics + "health", topics + "topology", topics + "positions",

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/internal/rules/ancestry"
 	"ferryman/model"
 )
 
@@ -415,4 +416,9 @@ func (l Log) FailedAfter(t time.Time) Attempts {
 func (l Log) PrimaryWasPromotedLast() bool {
 	last := l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote && st.Outcome.Done() })
 	return last != nil && last.Node == l.state.Primary.Node
+}
+
+// Compare returns the proven relation of the copy a to the copy b.
+func (l Log) Compare(a, b ancestry.Copy) ancestry.Relation {
+	return ancestry.Compare(l.state.Ledger, a, b)
 }
