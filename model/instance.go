@@ -272,7 +272,23 @@ type ServiceStatus struct {
 	Spare bool `json:"spare,omitempty"`
 	// Backups is nil if the service cannot be backed up.
 	Backups *BackupTraits `json:"backups,omitempty"`
+	// Stale reports that the node has not responded since this report. View.MarkStale sets it.
+	Stale bool `json:"-"`
 }
+
+// Current returns the instance as it is now. If the report is stale, it returns the zero value,
+// which claims nothing. Use it for what has to be true now, such as Healthy or Writable, and never
+// conclude from it that a server is down or has no data.
+func (s ServiceStatus) Current() Instance {
+	if s.Stale {
+		return Instance{}
+	}
+	return s.Instance
+}
+
+// LastKnown returns the instance as it was last reported, however long ago. Use it for what may
+// still be true, such as a position or a blocker.
+func (s ServiceStatus) LastKnown() Instance { return s.Instance }
 
 // Up reports whether the service's process may be running, inside or outside its unit.
 func (s ServiceStatus) Up() bool { return s.Unit.Active || s.Unit.Other != "" }

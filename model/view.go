@@ -1,6 +1,10 @@
 package model
 
-import "time"
+import (
+	"maps"
+	"slices"
+	"time"
+)
 
 // View is what the leader has observed since its election. It is kept only in memory.
 type View struct {
@@ -20,6 +24,25 @@ type View struct {
 	// Written is the most advanced position at which this leader saw the primary.
 	Written Written `json:"written,omitzero"`
 	Limits  Limits  `json:"limits"`
+}
+
+// MarkStale returns a copy of v in which the services of unreachable nodes are Stale.
+func (v View) MarkStale() View {
+	shared := true
+	for id, n := range v.Nodes {
+		if n.Reachable || len(n.Status.Services) == 0 {
+			continue
+		}
+		if shared {
+			v.Nodes, shared = maps.Clone(v.Nodes), false
+		}
+		n.Status.Services = slices.Clone(n.Status.Services)
+		for i := range n.Status.Services {
+			n.Status.Services[i].Stale = true
+		}
+		v.Nodes[id] = n
+	}
+	return v
 }
 
 // Suffrage is a node's voting status in the Raft group.

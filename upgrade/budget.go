@@ -115,7 +115,7 @@ func Apart(nodes []Node, n Node) Gate {
 // InGroup returns whether n's services may be stopped, given the services that have the same data.
 func InGroup(nodes []Node, n Node) Gate {
 	for _, s := range n.View.Status.Services {
-		if s.Up() && s.Instance.Group != "" && s.Traits.MaxDownPerGroup > 0 {
+		if s.Up() && s.LastKnown().Group != "" && s.Traits.MaxDownPerGroup > 0 {
 			if g := inGroup(nodes, n, s); !g.Open() {
 				return g
 			}
@@ -133,8 +133,8 @@ func inGroup(nodes []Node, n Node, s model.ServiceStatus) Gate {
 				continue
 			}
 			st, known := o.View.Status.Service(svc.Slot)
-			other := known && st.Instance.Group != "" && st.Instance.Group != s.Instance.Group
-			if well := known && o.View.Reachable && st.Up() && st.Instance.Running && st.Instance.Healthy; !other && !well {
+			other := known && st.LastKnown().Group != "" && st.LastKnown().Group != s.LastKnown().Group
+			if well := known && o.View.Reachable && st.Up() && st.LastKnown().Running && st.LastKnown().Healthy; !other && !well {
 				down++
 				first = cmp.Or(first, svc.Slot+" of "+o.Name())
 			} else if well && !other {
@@ -144,11 +144,11 @@ func inGroup(nodes []Node, n Node, s model.ServiceStatus) Gate {
 	}
 	if down == 0 && !others {
 		return Closed("group", "%s has the only copy of the data of group %s; start another member of that group",
-			n.Name(), s.Instance.Group)
+			n.Name(), s.LastKnown().Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
 		return Closed("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s); "+
-			"start or repair that service", first, n.Name(), s.Instance.Group)
+			"start or repair that service", first, n.Name(), s.LastKnown().Group)
 	}
 	return Gate{}
 }

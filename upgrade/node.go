@@ -91,7 +91,7 @@ func (n Node) Remedy() string {
 // countFenced, fenced. Stopping it then costs a copy of the data, even if it is unhealthy.
 func (n Node) HasLiveCopy(countFenced bool) bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s model.ServiceStatus) bool {
-		in := s.Instance
+		in := s.LastKnown()
 		return in.Running && (in.Streaming || in.Writable || in.Unobservable != "" || in.Fenced && countFenced)
 	})
 }
@@ -116,8 +116,8 @@ func (n Node) At(part model.Part, goal model.Target) bool {
 // Runs reports whether the service has goal selected and launched, and reports that version.
 func Runs(s model.ServiceStatus, goal model.Target) bool {
 	goal = goal.For(s.Tier)
-	return Selects(s, goal) && matchesGoal(s, s.Launched, goal) && s.Up() && s.Instance.Running &&
-		(goal.Version == "" || s.Instance.Version == goal.Version)
+	return Selects(s, goal) && matchesGoal(s, s.Launched, goal) && s.Up() && s.LastKnown().Running &&
+		(goal.Version == "" || s.LastKnown().Version == goal.Version)
 }
 
 // Selects reports whether the next start of the service runs goal.

@@ -79,23 +79,23 @@ func CannotSucceed(n Node, p model.Primary, primary model.ServiceStatus) string 
 		return n.Name() + " is leaving the cluster"
 	case n.Carried:
 		return n.Name() + " is being updated by a rollout"
-	case n.InTurn && primary.Instance.Writable && primary.Instance.Refuses == "":
+	case n.InTurn && primary.LastKnown().Writable && primary.LastKnown().Refuses == "":
 		return "it is the turn of host " + n.Name()
 	case n.Down != "":
 		return n.Name() + ": " + n.Down
 	case !ok:
 		return n.Name() + " has no service " + p.Slot
-	case !s.Instance.Streaming || !Follows(s, primary, p):
+	case !s.LastKnown().Streaming || !Follows(s, primary, p):
 		// It may still stream from a former primary.
 		return n.Name() + " is not replicating from the primary"
-	case n.View.Stalled() && primary.Instance.Writable && primary.Instance.Refuses == "":
+	case n.View.Stalled() && primary.LastKnown().Writable && primary.LastKnown().Refuses == "":
 		return n.Name() + " has stopped receiving the primary's writes"
 	case p.Lease != nil && s.Unit.Unfit != "":
 		return n.Name() + ": " + s.Unit.Unfit
-	case s.Instance.Diverged:
+	case s.LastKnown().Diverged:
 		return n.Name() + " has diverged from the primary"
-	case s.Instance.Work != nil:
-		return n.Name() + " " + s.Instance.Work.What
+	case s.LastKnown().Work != nil:
+		return n.Name() + " " + s.LastKnown().Work.What
 	}
 	return ""
 }

@@ -82,20 +82,20 @@ func Service(n Node, s model.ServiceStatus, f Facts) Next {
 		return nextChange(n, s, f, do)
 	case f.Carried && s.Up() && !matchesGoal(s, s.Launched, target):
 		return stop(n, s, f, do)
-	case s.Unit.Other != "" && !s.Instance.Running:
+	case s.Unit.Other != "" && !s.LastKnown().Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
-	case !s.Up() && s.Instance.Diverged && !f.LastCopy && len(s.Traits.Roles) > 0 && s.Traits.Can(model.OpClone):
+	case !s.Up() && s.LastKnown().Diverged && !f.LastCopy && len(s.Traits.Roles) > 0 && s.Traits.Can(model.OpClone):
 		return do(model.OpClone) // the next start copies the data from its group
-	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
+	case !s.Up(), f.Carried && !s.LastKnown().Running: // a start waits until the server responds
 		return do(model.OpStart)
-	case !s.Instance.Running:
-		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+Detail(s.Instance.Reason))
+	case !s.LastKnown().Running:
+		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+Detail(s.LastKnown().Reason))
 	}
 	next := nextReplication(n, s, f, do)
 	if next.Done && f.Carried {
 		next = nextVerification(n, s, f, do)
 	}
-	if next.Done && s.Instance.Drained && s.Traits.Can(model.OpUndrain) && n.Member.Want == model.WantActive {
+	if next.Done && s.LastKnown().Drained && s.Traits.Can(model.OpUndrain) && n.Member.Want == model.WantActive {
 		return do(model.OpUndrain)
 	}
 	return next
@@ -104,7 +104,7 @@ func Service(n Node, s model.ServiceStatus, f Facts) Next {
 // nextChange returns the next operation toward another version or other parameters. The release is
 // staged before anything is stopped.
 func nextChange(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
-	if onlyParameters(s, f.Goal.Target) && s.Up() && s.Instance.Running {
+	if onlyParameters(s, f.Goal.Target) && s.Up() && s.LastKnown().Running {
 		if configured := f.Ended(s.Slot, model.OpConfigure); !hasEnded(configured) || !configured.Outcome.Result.RestartNeeded {
 			return do(model.OpConfigure)
 		}
@@ -130,7 +130,7 @@ func nextChange(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) 
 // lose unreplicated objects such as logical slots. It is false for a primary that rejects writes,
 // as on a full disk, because that server might not start again.
 func RestartsInPlace(policy model.Policy, primary model.ServiceStatus) bool {
-	in := primary.Instance
+	in := primary.LastKnown()
 	return len(in.Unreplicated) > 0 && in.Refuses == "" && policy.PrimaryUpdate != model.PrimaryUpdateSwitchover
 }
 
@@ -141,11 +141,11 @@ func stop(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
 		return Next{Switchover: true}
 	case s.Unit.Other != "":
 		return wait("other-process", "the update of "+n.Name()+" is blocked by another process: "+s.Unit.Unfit)
-	case len(s.Instance.Blockers) > 0:
-		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.Instance.Blockers[0])
-	case s.Traits.Can(model.OpDrain) && !s.Instance.Drained && s.Instance.Running:
+	case len(s.LastKnown().Blockers) > 0:
+		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.LastKnown().Blockers[0])
+	case s.Traits.Can(model.OpDrain) && !s.LastKnown().Drained && s.LastKnown().Running:
 		return do(model.OpDrain)
-	case s.Traits.Can(model.OpCheckpoint) && s.Instance.Running && f.Ended(s.Slot, model.OpCheckpoint) == nil:
+	case s.Traits.Can(model.OpCheckpoint) && s.LastKnown().Running && f.Ended(s.Slot, model.OpCheckpoint) == nil:
 		return do(model.OpCheckpoint) // once: it only makes the stop faster
 	}
 	return do(model.OpStop)
@@ -156,7 +156,7 @@ func nextReplication(n Node, s model.ServiceStatus, f Facts, do func(model.Op) N
 	switch {
 	case f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot: // services of other kinds do not replicate
 		return Next{Done: true}
-	case n.Primary && f.Carried && !s.Instance.Writable:
+	case n.Primary && f.Carried && !s.LastKnown().Writable:
 		return wait("no-primary", n.Name()+" is the primary and is not accepting writes yet")
 	case n.Primary:
 		return Next{Done: true}
@@ -164,16 +164,16 @@ func nextReplication(n Node, s model.ServiceStatus, f Facts, do func(model.Op) N
 	rewind := f.Ended(s.Slot, model.OpRewind)
 	op, missing := Replicate(s, f.PrimaryService, f.Primary, rewind != nil && !hasEnded(rewind))
 	switch {
-	case missing && f.PrimaryService.Instance.Writable:
+	case missing && f.PrimaryService.LastKnown().Writable:
 		next := do(op)
 		next.Args.From, next.Args.Epoch = f.PrimaryService.Address, f.Primary.Epoch
 		return next
-	case !f.PrimaryAnswers && (missing || f.Carried && !n.Settings.Replicates(s.Instance)):
+	case !f.PrimaryAnswers && (missing || f.Carried && !n.Settings.Replicates(s.LastKnown())):
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary's agent is unreachable")
 	case missing && (!f.Carried || Runs(f.PrimaryService, f.Goal.Target)):
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary is not accepting writes yet")
 	case missing: // the primary is down, and may run again once it is updated
-	case f.Carried && !n.Settings.Replicates(s.Instance):
+	case f.Carried && !n.Settings.Replicates(s.LastKnown()):
 		return wait("catching-up", n.Name()+" is catching up with the primary")
 	}
 	return Next{Done: true}
@@ -188,9 +188,9 @@ func nextVerification(n Node, s model.ServiceStatus, f Facts, do func(model.Op) 
 	}
 	next := do(model.OpVerify)
 	delayed := n.Settings.ApplyDelay > 0 // would replay the primary's position only after its delay
-	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.Instance.Streaming && !delayed {
-		primary := f.PrimaryService.Instance
-		if s.Instance.History != primary.History { // one of the two reports is older than a promotion
+	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.LastKnown().Streaming && !delayed {
+		primary := f.PrimaryService.LastKnown()
+		if s.LastKnown().History != primary.History { // one of the two reports is older than a promotion
 			return wait("catching-up", n.Name()+" is replicating but is not on the primary's timeline or replication ID yet")
 		}
 		next.Args.History, next.Args.Position = primary.History, primary.Position
@@ -200,7 +200,7 @@ func nextVerification(n Node, s model.ServiceStatus, f Facts, do func(model.Op) 
 
 // Follows reports whether a service is a replica of the current primary.
 func Follows(s, primary model.ServiceStatus, p model.Primary) bool {
-	return s.Instance.Role == model.RoleReplica && s.Instance.Following == primary.Address && s.Instance.Epoch == p.Epoch
+	return s.LastKnown().Role == model.RoleReplica && s.LastKnown().Following == primary.Address && s.LastKnown().Epoch == p.Epoch
 }
 
 // Replicate returns the operation that makes a service a replica of the primary: clone if it has no
@@ -208,9 +208,9 @@ func Follows(s, primary model.ServiceStatus, p model.Primary) bool {
 // follows the primary.
 func Replicate(s, primary model.ServiceStatus, p model.Primary, rewindFailed bool) (op model.Op, missing bool) {
 	switch {
-	case s.Instance.Initialised && s.Instance.Diverged && s.Traits.Can(model.OpRewind) && !rewindFailed:
+	case s.LastKnown().Initialised && s.LastKnown().Diverged && s.Traits.Can(model.OpRewind) && !rewindFailed:
 		return model.OpRewind, true
-	case !s.Instance.Initialised || s.Instance.Diverged:
+	case !s.LastKnown().Initialised || s.LastKnown().Diverged:
 		return model.OpClone, true
 	}
 	return model.OpFollow, !Follows(s, primary, p)

@@ -231,7 +231,7 @@ func (s backupSchedule) healthyWorkers() []backupWorker {
 		_, requested := c.State.NodeRequests[w.ID()]
 		return requested || w.InTurn
 	})
-	isDown := func(w backupWorker) bool { return w.Down != "" || w.Service.Instance.Damaged != "" && !w.Primary }
+	isDown := func(w backupWorker) bool { return w.Down != "" || w.Service.LastKnown().Damaged != "" && !w.Primary }
 	if c.State.Standby == nil {
 		return slices.DeleteFunc(workers, isDown)
 	}

@@ -24,7 +24,7 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Ser
 				other.Name(), other.Down)
 			return
 		}
-		if existing, _ := other.View.Status.Service(svc.Slot); !existing.Instance.Initialised {
+		if existing, _ := other.View.Status.Service(svc.Slot); !existing.LastKnown().Initialised {
 			continue
 		}
 		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, model.OpInitialise, 0); {
@@ -74,12 +74,12 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 	doc := c.State.Accepted.Document
 	n, _ := c.Node(c.State.Founder)
 	for _, svc := range n.View.Status.Services {
-		if !n.View.Reachable || svc.Traits.Primaries != 1 || !svc.Instance.Initialised || !svc.Instance.Running {
+		if !n.View.Reachable || svc.Traits.Primaries != 1 || !svc.LastKnown().Initialised || !svc.LastKnown().Running {
 			continue
 		}
 		release := doc.Releases[model.ReleaseKey(c.Engine, svc.Selected.Version)]
 		p.move(model.Transition{
-			Kind: model.MovePrimary, Node: n.ID(), Slot: svc.Slot, Epoch: svc.Instance.Epoch + 1,
+			Kind: model.MovePrimary, Node: n.ID(), Slot: svc.Slot, Epoch: svc.LastKnown().Epoch + 1,
 			Goal: model.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release},
 		})
 		return
@@ -97,7 +97,7 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 // runsWithoutDatabase reports whether the service on n that could be the primary is up and empty.
 func runsWithoutDatabase(n upgrade.Node) bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(svc model.ServiceStatus) bool {
-		in := svc.Instance
+		in := svc.LastKnown()
 		return svc.Traits.Primaries == 1 && in.Running && !in.Initialised && in.Work == nil && in.Unobservable == ""
 	})
 }

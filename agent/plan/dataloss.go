@@ -40,7 +40,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		return
 	}
 	for _, other := range c.Nodes {
-		in := c.ServiceOn(other).Instance
+		in := c.ServiceOn(other).LastKnown()
 		unacknowledged := survey.KeptAcknowledgedWrites(c, c.State.Primary.Epoch, in.History) &&
 			!c.Steps.PrimaryRestartedInEpoch()
 		if !other.Primary && in.Role != model.RolePrimary && positions.IsAhead(c, in, primary) && !unacknowledged {
@@ -65,11 +65,11 @@ func isBefore(c *facts.Cluster, kept, written model.Place) bool {
 // previous position counts too. The report does not wait for a healthy primary, because the
 // replica's agent remembers only a few such positions.
 func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	history := cmp.Or(primary.History, c.State.Primary.History) // a crashed server may report none
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable && c.State.Unmanaged == nil
 	for _, n := range c.Nodes {
-		in := c.ServiceOn(n).Instance
+		in := c.ServiceOn(n).LastKnown()
 		if c.State.Standby != nil {
 			// Once a node follows the source, its positions are no longer this cluster's.
 			if in = health.StandbyInstance(n); !health.PredatesStandby(c, in) {

@@ -27,7 +27,7 @@ func isDemoting(c *facts.Cluster) bool {
 	// position.
 	primary, svc := c.State.Primary, c.PrimaryService()
 	fences := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
-	in, last := svc.Instance, fences.Last()
+	in, last := svc.LastKnown(), fences.Last()
 	begun := last != nil && last.Rule == model.RuleStandby && !c.Steps.RestartedSince(last) &&
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
@@ -80,7 +80,7 @@ func whyNotDemoting(c *facts.Cluster) *model.Wait {
 		return wait("standby-demotion", c.State.Primary.Node, "the demotion must stop the database on %s and is "+
 			"waiting: %s", c.PrimaryName(), gate.Reason)
 	}
-	if !demotionAwaitsRepository(c) || !c.PrimaryService().Instance.Writable {
+	if !demotionAwaitsRepository(c) || !c.PrimaryService().LastKnown().Writable {
 		return wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
 			"is running and any switchover, failover, restore or node update has finished")
 	}

@@ -14,7 +14,7 @@ import (
 // preferred durability it does not wait for absent replicas, which count again once caught up.
 func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
-	in := svc.Instance
+	in := svc.LastKnown()
 	// A server that does not respond keeps its last Writable, but lists no replicas.
 	if !n.View.Reachable || !in.Running || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return
@@ -99,7 +99,7 @@ func attemptSync(c *facts.Cluster, p *proposal, setting *model.Sync) {
 // commitSyncCount commits the number of replicas that are guaranteed to have every acknowledged
 // write. It raises the number only once that many replicas have caught up with the earlier writes.
 func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	in, committed := c.PrimaryService().Instance, c.State.Primary.SyncReplicas
+	in, committed := c.PrimaryService().LastKnown(), c.State.Primary.SyncReplicas
 	observed := n.View.Reachable && in.Running && in.Writable && in.Unobservable == "" && c.State.Switchover == nil
 	if !observed || in.SyncReplicas == committed {
 		return
@@ -119,7 +119,7 @@ func isSyncChanging(c *facts.Cluster) bool {
 // commitSyncSet keeps State.Asynchronous in line with the replicas that the primary waits for. A
 // member becomes asynchronous only once enough others have every write that it may have confirmed.
 func commitSyncSet(c *facts.Cluster, p *proposal) {
-	s, in := &c.State, c.PrimaryService().Instance
+	s, in := &c.State, c.PrimaryService().LastKnown()
 	if !health.PrimaryHealthy(c) || in.SyncReplicas == 0 || s.Format < model.FormatControls {
 		return
 	}

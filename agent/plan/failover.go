@@ -70,7 +70,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 // accepts no writes. The operator's confirmation is ignored while the agent reports the opposite.
 func (f failover) fenceConfirmed() bool {
 	svc := f.c.PrimaryService()
-	alive := f.c.PrimaryReachable() && svc.Up() && (svc.Instance.Writable || facts.MayBeServing(svc.Instance))
+	alive := f.c.PrimaryReachable() && svc.Up() && (svc.LastKnown().Writable || facts.MayBeServing(svc.LastKnown()))
 	return f.Dead && !alive || slices.ContainsFunc(f.fences, func(st model.Step) bool {
 		return st.Args.Kill && st.Outcome.Done()
 	})

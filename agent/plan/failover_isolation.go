@@ -17,7 +17,7 @@ import (
 func whyIsolatedPrimaryStays(c *facts.Cluster) string {
 	primary := c.PrimaryService()
 	switch {
-	case !positions.RequiresDurability(c) || primary.Instance.SyncReplicas == 0:
+	case !positions.RequiresDurability(c) || primary.LastKnown().SyncReplicas == 0:
 		return "it may still be serving its clients"
 	case !c.LeaseEnforced() || !c.AutomaticFailover():
 		return "failover is manual"

@@ -31,7 +31,7 @@ func PreviewForcedFailover(r model.Report, named model.NodeID) (string, error) {
 		return "", fmt.Errorf("%w: the database on the candidate %s is not running; wait for its start, or name "+
 			"another node", model.ErrRefused, to.Name())
 	}
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	var loss string
 	switch {
 	case e.KeepsAcknowledgedWrites(v.Node) != "":

@@ -65,7 +65,7 @@ func (f failover) canSkipOldPrimary() bool {
 // server whose disk has failed counts as a lost host: it could not be promoted, and asking may
 // hang.
 func knowsPosition(svc model.ServiceStatus) bool {
-	return svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != "" && !svc.Instance.DiskFailed
+	return svc.LastKnown().Running || svc.Traits.TellsDown && svc.LastKnown().History != "" && !svc.LastKnown().DiskFailed
 }
 
 // needsAsking reports whether n has not been asked, failed to answer, or may answer differently.
@@ -84,7 +84,7 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 	case f.outgrewAnswer(n):
 		return true
 	}
-	answer, in := last.Outcome.Result, c.ServiceOn(n).Instance
+	answer, in := last.Outcome.Result, c.ServiceOn(n).LastKnown()
 	restarted := c.Steps.RestartedSince(last) && !facts.IsLoading(in)
 	stale := restarted || c.Now.Sub(last.Outcome.Ended) >= answerLifetime
 	return stale && (len(answer.Blockers) > 0 || answer.Place() != in.Place())
@@ -176,7 +176,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	// Wait longer if, without more answers, the old primary would be chosen and would fail again.
 	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From) || f.favorsBrokenPrimary() ||
 		f.Cause == model.CauseIsolated
-	if needed || f.election.MayBeAheadOf(f.verdict.Node, svc.Instance) {
+	if needed || f.election.MayBeAheadOf(f.verdict.Node, svc.LastKnown()) {
 		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
 	}
 	asked := c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
@@ -186,7 +186,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	unanswered := len(asked) < attempts && !asked.AnyDone()
 	// A restart has voided its answer, but it may still have more than the others.
 	voided := asked.AnyDone() && asked.Last().Outcome.Done() && c.Steps.RestartedSince(asked.Last()) && f.To == "" &&
-		svc.Instance.History != "" && f.needsAsking(n) && f.election.MayBeAheadOf(f.verdict.Node, svc.Instance)
+		svc.LastKnown().History != "" && f.needsAsking(n) && f.election.MayBeAheadOf(f.verdict.Node, svc.LastKnown())
 	return (unanswered || voided || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
@@ -212,7 +212,7 @@ func (f failover) oldPrimaryWouldReturn() bool {
 func (f failover) wasAhead(svc model.ServiceStatus) bool {
 	first := f.c.Steps.ByID(f.Survey)
 	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience &&
-		svc.Instance.History != "" && f.election.MayBeAheadOf(f.verdict.Node, svc.Instance)
+		svc.LastKnown().History != "" && f.election.MayBeAheadOf(f.verdict.Node, svc.LastKnown())
 }
 
 // favorsBrokenPrimary reports whether the answers so far would elect the old primary again,

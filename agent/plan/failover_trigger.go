@@ -18,7 +18,7 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 	if failure == "" {
 		// A switchover, a restore or a stray primary keeps the primary read-only on purpose.
 		sw := c.State.Switchover
-		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().Instance.Running)
+		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().LastKnown().Running)
 		_, stray := health.StrayPrimary(c)
 		if !n.View.Reachable || switching || stray || c.State.Restore.In(model.RestoreFencing) || majorMayRestorePrimary(c) {
 			return nil, nil
@@ -31,11 +31,11 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 			}
 		} else if why := survey.WhyNoFailoverCandidate(c); why != "" {
 			remedy := "fix the primary or a replica"
-			if svc := c.PrimaryService(); svc.Traits.TellsDown && svc.Up() && !svc.Instance.Running && !svc.Instance.DiskFailed {
+			if svc := c.PrimaryService(); svc.Traits.TellsDown && svc.Up() && !svc.LastKnown().Running && !svc.LastKnown().DiskFailed {
 				remedy += " (a hung server is restarted once you kill its processes)"
 			}
 			return nil, wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
-				"promoted safely: %s; %s", n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why,
+				"promoted safely: %s; %s", n.Name(), failure, upgrade.Detail(c.PrimaryService().LastKnown().LastError), why,
 				remedyForPrimary(c, remedy+", or accept possible data loss: stop it and run `ferryman failover NODE --primary-is-dead`"))
 		}
 	}

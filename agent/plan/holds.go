@@ -48,7 +48,7 @@ func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	switch svc := c.PrimaryService(); {
 	case svc.Up():
 		restorePrimary(c, p, n)
-	case svc.Instance.Fenced:
+	case svc.LastKnown().Fenced:
 		repairService(c, p, c.Unit(n, svc.Slot), svc)
 	}
 	p.steps = slices.DeleteFunc(p.steps, func(st model.Step) bool {
@@ -88,7 +88,7 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 // claimPrimary promotes a primary that became writable without a promotion, during a pause or after
 // an aborted switchover, so that its engine learns the new epoch and the durability settings.
 func claimPrimary(c *facts.Cluster, p *proposal) {
-	primary, in := c.State.Primary, c.PrimaryService().Instance
+	primary, in := c.State.Primary, c.PrimaryService().LastKnown()
 	unfence := c.Steps.LastSuccess(primary.Node, primary.Slot, model.OpUnfence)
 	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch &&
 		(primary.History != "" || unfence != nil && unfence.Args.Epoch == primary.Epoch)

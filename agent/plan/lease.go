@@ -93,7 +93,7 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) 
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s holds its lease "+
 			"and its fencing watchdog (ferryman-guard) enforces that lease%s", n.Name(), upgrade.Detail(problem))
 	}
-	if !c.PrimaryService().Instance.Writable || c.Steps.IsBecomingWritable(n.ID()) {
+	if !c.PrimaryService().LastKnown().Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s accepts writes", n.Name())
 	}
 	return nil
@@ -140,7 +140,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 	for _, n := range c.Serving {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-		in := svc.Instance
+		in := svc.LastKnown()
 		available := ok && !n.Primary && !n.Carried && n.Member.Want == model.WantActive && n.View.Reachable
 		usable := svc.Up() && in.Initialised && !in.Diverged && svc.Unit.Unfit == "" && n.Settings.Promotable()
 		switch {

@@ -266,7 +266,7 @@ func (m major) resumeInFreeze(p *proposal) {
 func (m major) adviseOnStuckPrimary(p *proposal) {
 	c, primary := m.c, m.c.State.Primary.Node
 	if m.Holds(primary) && !majorMayRestorePrimary(c) && !c.LeaseEnforced() && len(c.State.Holders()) > 0 &&
-		!c.PrimaryService().Instance.Writable && c.State.Failover == nil {
+		!c.PrimaryService().LastKnown().Writable && c.State.Failover == nil {
 		p.wait("primary-down", primary, "the primary %s cannot be started after the major upgrade, and failover is "+
 			"manual; fix it, or run `ferryman failover --primary-is-dead`", c.PrimaryName())
 	}

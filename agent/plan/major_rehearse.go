@@ -85,12 +85,12 @@ func (m major) describeBlockers() string {
 
 // neededReplicas returns how many replicas must run the new version for a commit to be confirmed.
 func (m major) neededReplicas() int {
-	return max(m.c.State.Accepted.Document.Database.Confirms(), m.c.PrimaryService().Instance.SyncReplicas)
+	return max(m.c.State.Accepted.Document.Database.Confirms(), m.c.PrimaryService().LastKnown().SyncReplicas)
 }
 
 // confirms reports whether the replica n counts toward neededReplicas.
 func (m major) confirms(n upgrade.Node) bool {
-	named := m.c.PrimaryService().Instance.SyncOf
+	named := m.c.PrimaryService().LastKnown().SyncOf
 	managed := m.c.State.Accepted.Document.Database.Durability != ""
 	return !n.Primary && n.Settings.Synchronous() &&
 		(managed || len(named) == 0 || slices.Contains(named, m.c.ServiceOn(n).Address))
@@ -195,8 +195,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 			return n.Name() + " is not replicating from the primary yet; `ferryman status` shows why", false
 		case whyCannotRestart(c, svc, model.Release{}) != "":
 			return n.Name() + ": " + whyCannotRestart(c, svc, model.Release{}), false
-		case len(svc.Instance.Blockers) > 0:
-			return n.Name() + " cannot be stopped safely now: " + svc.Instance.Blockers[0], false
+		case len(svc.LastKnown().Blockers) > 0:
+			return n.Name() + " cannot be stopped safely now: " + svc.LastKnown().Blockers[0], false
 		case n.Suffrage == "" || !n.View.CaughtUp:
 			why = "the agent on " + n.Name() + " has not caught up with the Raft log"
 		}

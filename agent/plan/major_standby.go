@@ -30,14 +30,14 @@ func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 // while its source has another version.
 func (m major) isStrandedStandby(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(m.slotOf(n.ID()))
-	return m.c.State.Standby != nil && n.View.Reachable && svc.Instance.Running
+	return m.c.State.Standby != nil && n.View.Reachable && svc.LastKnown().Running
 }
 
 // whyNotReplaced returns why the obsolete data of n must stay for now, or "". In a standby cluster
 // they serve reads until the previous node has been cloned.
 func (m major) whyNotReplaced(n upgrade.Node) string {
 	c := m.c
-	switch primary := c.PrimaryService().Instance; {
+	switch primary := c.PrimaryService().LastKnown(); {
 	case c.State.Frozen != nil:
 		return "the cluster is not frozen"
 	case m.Nodes[n.ID()] == model.StageObsolete && c.PrimaryReachable() && health.RoleChange(c) == "" &&
@@ -55,7 +55,7 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 	cloning := firstNode(c.Serving, func(o upgrade.Node) bool {
 		svc, _ := o.View.Status.Service(m.slotOf(o.ID()))
 		major := model.Goal{Target: svc.Selected}.Major()
-		cloned := svc.Instance.Initialised && (svc.Selected.Version == version || major == m.To.Major())
+		cloned := svc.LastKnown().Initialised && (svc.Selected.Version == version || major == m.To.Major())
 		return present(o) && !m.Holds(o.ID()) && !cloned
 	})
 	switch {

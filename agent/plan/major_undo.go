@@ -40,7 +40,7 @@ func (m major) keepReserve(p *proposal, n upgrade.Node) {
 // watchReserve records what the reserve lacks, and reminds the operator of it.
 func (m major) watchReserve(p *proposal) {
 	c := m.c
-	if r := m.reserveService().Instance.Reserve; r != nil && c.View.Nodes[m.Reserve].Reachable {
+	if r := m.reserveService().LastKnown().Reserve; r != nil && c.View.Nodes[m.Reserve].Reachable {
 		lacks := strings.Join(r.Losses, "; ")
 		if lacks != m.Incomplete && (lacks != "" || !r.Checked.IsZero() && r.Problem == "") {
 			p.move(model.Transition{Kind: model.MoveWayBack, Reason: lacks})
@@ -87,7 +87,7 @@ func (m major) checkUndo(p *proposal) {
 	}
 	var obstacle string
 	switch op := operation.Conflict(health.Operations(c), action); {
-	case !reserve.View.Reachable || m.Nodes[m.Reserve] != model.StageReserve || !m.reserveService().Instance.Running:
+	case !reserve.View.Reachable || m.Nodes[m.Reserve] != model.StageReserve || !m.reserveService().LastKnown().Running:
 		obstacle = "the reserve " + reserve.Name() + " is not running"
 	case !reserve.Settings.Promotable():
 		obstacle = "the nodeSettings of the reserve " + reserve.Name() + " forbid its promotion; change them"
@@ -145,7 +145,7 @@ func (m major) describeUndoLoss() string {
 // "". It sends them to its replicas first, so its shutdown would hang for one that is gone.
 func (m major) whyReserveIsHeldBack() string {
 	c := m.c
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	connected := false
 	for _, n := range c.Serving {
 		svc := c.ServiceOn(n)
@@ -153,7 +153,7 @@ func (m major) whyReserveIsHeldBack() string {
 		if listed && !n.View.Reachable && c.UnreachableFor(n) < replicaTimeout {
 			return "the primary may still be waiting for the unreachable replica " + n.Name()
 		}
-		connected = connected || listed || n.View.Reachable && svc.Instance.Streaming
+		connected = connected || listed || n.View.Reachable && svc.LastKnown().Streaming
 	}
 	if primary.SyncReplicas > 0 && !connected {
 		return "the primary has no synchronous replica, and holds back its changes from the reserve until it has one; " +

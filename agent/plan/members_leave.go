@@ -100,7 +100,7 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []model.Step) bo
 	if n.Member.Want != model.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
 		return false
 	}
-	down := func(svc model.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained }
+	down := func(svc model.ServiceStatus) bool { return !svc.Up() || svc.LastKnown().Drained }
 	stops := func(st *model.Step) bool {
 		return st.Node == n.ID() && (st.Op == model.OpDrain || st.Op == model.OpStop)
 	}
@@ -110,11 +110,11 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []model.Step) bo
 
 func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
 	switch {
-	case len(svc.Instance.Blockers) > 0:
+	case len(svc.LastKnown().Blockers) > 0:
 		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s; "+
 			"resolve that on its host",
-			n.Name(), svc.Instance.Blockers[0])
-	case svc.Traits.Can(model.OpDrain) && !svc.Instance.Drained:
+			n.Name(), svc.LastKnown().Blockers[0])
+	case svc.Traits.Can(model.OpDrain) && !svc.LastKnown().Drained:
 		p.attempt(c, model.Step{Op: model.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
 	default:
 		p.attempt(c, model.Step{Op: model.OpStop, Node: n.ID(), Service: svc.Slot}, 0)

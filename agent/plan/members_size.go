@@ -126,7 +126,7 @@ func whyDeadCopiesMatter(c *facts.Cluster) string {
 	if why := replication.WhyAllCopiesNeeded(c); why != "" {
 		return why
 	}
-	switch in := c.PrimaryService().Instance; {
+	switch in := c.PrimaryService().LastKnown(); {
 	case !c.SinglePrimary || c.State.Primary.Epoch == 0:
 	case in.Unobservable != "":
 		return "the primary " + c.PrimaryName() + " cannot be queried, so the unreachable node may still be its replica"

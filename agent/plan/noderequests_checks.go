@@ -32,7 +32,7 @@ func CheckNodeRequest(r model.Report, kind model.RequestKind, id model.NodeID) e
 // requestObstacle returns why one service of n cannot be restarted or reinitialized now, or "".
 func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) string {
 	svc, reported := n.View.Status.Service(n.Slot)
-	in, reinit := svc.Instance, kind == model.RequestReinit
+	in, reinit := svc.LastKnown(), kind == model.RequestReinit
 	switch {
 	case !n.View.Reachable || !reported:
 		return "the agent on " + n.Name() + " is unreachable"
@@ -50,7 +50,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) s
 		return n.Name() + " is the primary"
 	case reinit && !svc.Traits.Can(model.OpClone):
 		return "the engine of " + n.Name() + " does not support cloning service " + n.Slot
-	case reinit && !c.HasRoles() && (!c.PrimaryReachable() || !c.PrimaryService().Instance.Writable):
+	case reinit && !c.HasRoles() && (!c.PrimaryReachable() || !c.PrimaryService().LastKnown().Writable):
 		return "the primary is not accepting writes, so the data on " + n.Name() +
 			" may be needed for a failover"
 	case c.SinglePrimary && !n.Primary && positions.IsAheadOfPrimary(c, n):

@@ -58,7 +58,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 // writable, if no automatic failover will and no update may fix it.
 func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, svc := c.State.Primary, c.PrimaryService()
-	if c.LeaseEnforced() || !n.View.Reachable || svc.Instance.Writable || len(c.State.Holders()) == 0 ||
+	if c.LeaseEnforced() || !n.View.Reachable || svc.LastKnown().Writable || len(c.State.Holders()) == 0 ||
 		health.IsUpdateRunning(c, n) {
 		return
 	}
@@ -84,7 +84,7 @@ func awaitStrayFence(c *facts.Cluster) *model.Wait {
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 	for n, svc := range facts.Services(c.Nodes) {
 		if n.Primary || !n.View.Reachable || health.WasFencedBySwitchover(c, n.ID()) ||
-			!svc.Instance.Writable || svc.Traits.Primaries != 1 {
+			!svc.LastKnown().Writable || svc.Traits.Primaries != 1 {
 			continue
 		}
 		p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
@@ -94,7 +94,7 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 		recent := fences[max(0, len(fences)-facts.MaxAttempts):]
 		p.attempt(c, model.Step{
 			Op: model.OpFence, Node: n.ID(), Service: svc.Slot,
-			Args: model.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
+			Args: model.Args{Epoch: svc.LastKnown().Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
 		}, 0)
 	}
 }
@@ -103,7 +103,7 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 // A primary can start a history by itself, as Redis does when its first replica connects, and only
 // a replica on a committed history may be promoted.
 func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	primary, in := c.State.Primary, c.PrimaryService().Instance
+	primary, in := c.State.Primary, c.PrimaryService().LastKnown()
 	serving := n.View.Reachable && in.Running && in.Writable && in.Epoch == primary.Epoch
 	if serving && in.History != "" && in.History != primary.History && !c.Steps.IsBecomingWritable(n.ID()) {
 		p.move(model.Transition{Kind: model.MoveHistory, Node: n.ID(), Epoch: primary.Epoch, History: in.History})
@@ -114,8 +114,8 @@ func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // with a full disk. A switchover loses no data.
 func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
-	cause := svc.Instance.Refuses
-	if !n.View.Reachable || !svc.Instance.Writable || cause == "" {
+	cause := svc.LastKnown().Refuses
+	if !n.View.Reachable || !svc.LastKnown().Writable || cause == "" {
 		return
 	}
 	report := func(outlook string) {

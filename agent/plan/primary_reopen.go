@@ -24,7 +24,7 @@ const confirmPrimaryIsDead = "bring its host back, or make sure that it accepts 
 // node can have become the primary, since that takes a newer epoch. The primary may have restarted
 // with less data than a replica, however, and then that replica takes over.
 func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	in := c.PrimaryService().Instance
+	in := c.PrimaryService().LastKnown()
 	switch stray := awaitStrayFence(c); {
 	case !n.View.Reachable && c.LeaseEnforced():
 		outlook := cmp.Or(describeExtendedLease(c), c.State.FailoverSuspension(c.Now),
@@ -71,7 +71,7 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	justChosen := c.State.Primary.History == "" && c.State.Primary.Since.After(c.View.Since) &&
 		!c.Steps.PrimaryRestartedInEpoch()
 	// No replica can be ahead of a primary that was fenced and has kept running.
-	in := c.PrimaryService().Instance
+	in := c.PrimaryService().LastKnown()
 	keptRunning := in.Fenced && in.Role == model.RolePrimary
 
 	if name := positions.ExpectedReplica(c); name != "" && !justChosen && !keptRunning {
@@ -115,14 +115,14 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v election.Verdict) {
 	to, _ := c.Node(cmp.Or(v.Ahead, v.Node))
 	behind := fmt.Sprintf("the primary %s restarted with %s, but replica %s has %s",
-		primary.Name(), facts.DataText(c.PrimaryService().Instance), to.Name(), facts.DataText(c.ServiceOn(to).Instance))
+		primary.Name(), facts.DataText(c.PrimaryService().LastKnown()), to.Name(), facts.DataText(c.ServiceOn(to).LastKnown()))
 	blocked := func(format string, args ...any) {
 		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
 			behind, fmt.Sprintf(format, args...), to.Name())
 	}
 	// A leaving node may take over, but only until the others have replicated its data.
 	leaving := to.Member.Want == model.WantLeaving
-	switch absent, expected := positions.AbsentReplicaAhead(c, c.ServiceOn(to).Instance); {
+	switch absent, expected := positions.AbsentReplicaAhead(c, c.ServiceOn(to).LastKnown()); {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
 		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
 			"already being made writable", behind, primary.Name())
@@ -188,7 +188,7 @@ func missingReplicas(c *facts.Cluster) string {
 // reopenPrimary makes the running primary n writable if its data are the cluster's.
 func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, svc := c.State.Primary, c.PrimaryService()
-	in := svc.Instance
+	in := svc.LastKnown()
 	fenced := in.Fenced && in.Epoch >= primary.Epoch // a promotion lifts the fence of an older epoch
 	syncReplicas := in.SyncReplicas
 	setting := replication.SyncSetting(c, model.Database.Guarantees)

@@ -61,7 +61,7 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 
 // repairService proposes the next operation that a service needs.
 func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
-	if c.IsClaimed(n.ID(), operation.Database) || c.IsClaimed(n.ID(), operation.Processes) && !svc.Instance.Running {
+	if c.IsClaimed(n.ID(), operation.Database) || c.IsClaimed(n.ID(), operation.Processes) && !svc.LastKnown().Running {
 		return
 	}
 	var goal model.Goal
@@ -81,7 +81,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 		p.add(w)
 	}
 	input := serviceFacts(c, n, goal, c.Steps.StartID(n.ID(), svc.Slot))
-	if input.LastCopy && svc.Instance.Diverged && !svc.Up() {
+	if input.LastCopy && svc.LastKnown().Diverged && !svc.Up() {
 		gate := topology.CheckClone(c, n.ID(), svc.Slot)
 		p.wait(gate.Code, n.ID(), "%s", gate.Reason)
 	}
@@ -125,10 +125,10 @@ func switchOverForRepair(c *facts.Cluster, p *proposal, n upgrade.Node, target m
 // whyNotRepairable returns why nothing may be installed or started for a service yet, or nil.
 func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, goal model.Goal) *model.Wait {
 	// An initialise step may have created the database without reporting its outcome.
-	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
+	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.LastKnown().Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpInitialise, 0)) == 0
 	switch {
-	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
+	case foreign && !svc.Up() && (c.State.Standby == nil || svc.LastKnown().Epoch == 0):
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
 			"to adopt it, start it the way it was started before (or set database.config_file and "+
 			"restart the agent), then run `ferryman adopt %[1]s`", n.Name())
@@ -150,7 +150,7 @@ func awaitsPrimaryReport(c *facts.Cluster) bool {
 // isUnpersisted reports whether a managed service that runs target acknowledges writes without
 // saving them to disk.
 func isUnpersisted(svc model.ServiceStatus, target model.Target) bool {
-	in := svc.Instance
+	in := svc.LastKnown()
 	return in.Unsaved != "" && in.Initialised && in.Adoption == nil &&
 		upgrade.Selects(svc, target) && svc.Up() && in.Running
 }
@@ -158,11 +158,11 @@ func isUnpersisted(svc model.ServiceStatus, target model.Target) bool {
 // whyNotReconfigured returns a wait if a service that is not saving its writes to disk is already
 // busy fixing that, or cannot be reconfigured now. Otherwise it returns nil.
 func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
-	cause := svc.Instance.Unsaved
+	cause := svc.LastKnown().Unsaved
 	last := c.Steps.LastClosed(n.ID(), svc.Slot, model.OpConfigure, 0)
 	triedRecently := last != nil && c.Now.Sub(last.Outcome.Ended) < persistenceRetry
 	failed := c.Steps.FailuresSinceStart(n.ID(), svc.Slot, model.OpConfigure)
-	if work := svc.Instance.Work; work != nil {
+	if work := svc.LastKnown().Work; work != nil {
 		cause += " (the database " + work.String() + ")"
 	} else if delay := costlyBackoff(c, failed); delay > 0 { // Redis forks for each attempt
 		cause += "; correcting that keeps failing and will be retried in " + delay.String() + ": " +
@@ -242,7 +242,7 @@ func missingTier(c *facts.Cluster, svc model.ServiceStatus) string {
 		for n, other := range facts.Services(c.Nodes) {
 			if other.Tier == tier {
 				exists = true
-				running = running || n.View.Reachable && other.Up() && other.Instance.Running
+				running = running || n.View.Reachable && other.Up() && other.LastKnown().Running
 			}
 		}
 		if exists && !running {

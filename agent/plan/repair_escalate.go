@@ -36,7 +36,7 @@ type failingReplica struct {
 func escalate(
 	c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, next upgrade.Next,
 ) (upgrade.Next, []*model.Wait) {
-	in := svc.Instance
+	in := svc.LastKnown()
 	if n.Primary || c.State.Primary.Epoch == 0 || svc.Slot != c.State.Primary.Slot || in.Streaming && !in.Diverged {
 		return next, nil
 	}
@@ -112,7 +112,7 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	clone := r.fromPrimary(model.OpClone)
 	// The last clone may have helped, and the server may have diverged again. It must then not need
 	// an operator only because of directories that were preserved long ago.
-	preserved := len(r.svc.Instance.SetAside)
+	preserved := len(r.svc.LastKnown().SetAside)
 	clone.Args.Force = (tried.Clones > 0 && preserved < maxClones || !r.svc.Up()) && r.mayForce()
 	var limit string
 	switch {
@@ -141,7 +141,7 @@ func (r failingReplica) fromPrimary(op model.Op) upgrade.Next {
 // mayForce reports whether the replica may be restarted or cloned by force. Older agents know no
 // forced clone, and report a server that refuses their login as hung.
 func (r failingReplica) mayForce() bool {
-	unit, in := r.svc.Unit, r.svc.Instance
+	unit, in := r.svc.Unit, r.svc.LastKnown()
 	return r.c.State.Format >= model.FormatControls && health.PrimaryHealthy(r.c) &&
 		r.n.Member.Want == model.WantActive && unit.Other == "" && unit.Missing == "" &&
 		in.Unobservable == "" && in.Refuses == "" && len(in.Blockers) == 0
@@ -149,13 +149,13 @@ func (r failingReplica) mayForce() bool {
 
 func (r failingReplica) mayRestart() bool {
 	// If the disruption budget forbids the stop, proposing it would only displace the reconnects.
-	return !r.tried.Restarted && !r.tried.Busy && r.svc.Instance.Adoption == nil && r.mayForce() &&
+	return !r.tried.Restarted && !r.tried.Busy && r.svc.LastKnown().Adoption == nil && r.mayForce() &&
 		upgrade.Room(r.c.State, upgrade.Taken(r.c.State), r.n.ID()).Open()
 }
 
 // diagnosis returns the most specific known reason why the replica is failing, as a suffix.
 func (r failingReplica) diagnosis() string {
-	return upgrade.Detail(cmp.Or(r.svc.Instance.LastError, r.svc.Instance.Reason, r.svc.Unit.Result))
+	return upgrade.Detail(cmp.Or(r.svc.LastKnown().LastError, r.svc.LastKnown().Reason, r.svc.Unit.Result))
 }
 
 // checkClone returns whether st may replace the data of its service.
@@ -163,8 +163,8 @@ func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
 	switch newer := positions.UnreadableBy(c, st.Args.Version, c.State.Primary.Node, st.Service); {
 	case newer != "":
 		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
-	case c.PrimaryService().Instance.Damaged != "": // the copy would look intact
-		return upgrade.Closed("blocked", "the primary %s is not copied, because %s", c.PrimaryName(), c.PrimaryService().Instance.Damaged)
+	case c.PrimaryService().LastKnown().Damaged != "": // the copy would look intact
+		return upgrade.Closed("blocked", "the primary %s is not copied, because %s", c.PrimaryName(), c.PrimaryService().LastKnown().Damaged)
 	case c.State.Topology == nil:
 		return upgrade.Gate{}
 	case c.State.NodeRequests[st.Node].Kind != model.RequestReinit &&

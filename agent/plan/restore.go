@@ -266,7 +266,7 @@ func (r restore) size() model.Bytes {
 func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 	c := r.c
 	lack := describeLackOfClones(c, r.Node, size, cmp.Or(r.Restored, &model.RestorePoint{}).Needs)
-	if lack == "" || !c.PrimaryService().Instance.Writable {
+	if lack == "" || !c.PrimaryService().LastKnown().Writable {
 		return nil
 	}
 	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
@@ -279,7 +279,7 @@ func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Bytes, needs string) string {
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
-		in := c.ServiceOn(n).Instance
+		in := c.ServiceOn(n).LastKnown()
 		switch d := in.Detail; {
 		case n.ID() == source || !n.Settings.Synchronous():
 		case !n.View.Reachable:
@@ -311,7 +311,7 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 func describeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
 	var disks []string
 	for _, n := range c.Serving {
-		d := c.ServiceOn(n).Instance.Detail
+		d := c.ServiceOn(n).LastKnown().Detail
 		if n.ID() != source && n.Settings.Synchronous() && d != nil && d.CloneSpace == nil && d.Disk != nil &&
 			d.Disk.Size < size && path.Base(d.Disk.Path) != "pg_wal" {
 			disks = append(disks, n.Name()+" has "+d.Disk.Size.Human())
@@ -337,7 +337,7 @@ func (r restore) fence(p *proposal) {
 			Reason: "the primary " + c.PrimaryName() + " could not be fenced: " + attempts.LastReason()})
 	default:
 		st := onPrimary(c, model.OpFence)
-		st.Attempt, st.Deadline, st.Args.Kill = len(attempts)+1, c.Policy.WriteBudget, last != nil || !svc.Instance.Running
+		st.Attempt, st.Deadline, st.Args.Kill = len(attempts)+1, c.Policy.WriteBudget, last != nil || !svc.LastKnown().Running
 		if svc.Traits.FenceStops {
 			st.Deadline = max(st.Deadline, c.Policy.SwitchoverTimeout)
 		}
@@ -354,7 +354,7 @@ func (r restore) followersToStop() (followers []upgrade.Node) {
 		if !c.State.AwaitsReclone(n.ID()) || !n.View.Reachable {
 			continue
 		}
-		in := c.ServiceOn(n).Instance
+		in := c.ServiceOn(n).LastKnown()
 		pending := (in.Running || c.MayOnlyBeSlow(n)) && in.Following != "" && in.Following == c.PrimaryService().Address
 		if last := c.Steps.Attempts(n.ID(), primary.Slot, model.OpStop, 0).Last(); last != nil &&
 			last.Rule == model.RuleRestore && last.Args.Epoch == primary.Epoch {
@@ -407,7 +407,7 @@ func (r restore) reportLostNode(p *proposal) {
 
 // awaitPromotion ends a restore whose promotion succeeded without reporting its outcome.
 func (r restore) awaitPromotion(p *proposal) {
-	c, in := r.c, r.c.PrimaryService().Instance
+	c, in := r.c, r.c.PrimaryService().LastKnown()
 	switch {
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
 		p.move(model.Transition{Kind: model.MoveEndRestore, Node: r.Node})

@@ -83,7 +83,7 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 func (p RestorePreview) CheckVersion(r model.Report) error {
 	svc, _ := r.View.Nodes[p.Node].Status.Service(r.State.Primary.Slot)
 	major := 0
-	if d := svc.Instance.Detail; d != nil && d.Release > 0 {
+	if d := svc.LastKnown().Detail; d != nil && d.Release > 0 {
 		major = d.Release / 10000
 	} else if r.State.Major != nil { // otherwise, the name of a version need not be its number
 		major = r.State.Complete[model.PartDatabase].Major()
@@ -107,7 +107,7 @@ func reachableRanges(c *facts.Cluster, r model.Report, b *model.BackupSet) []mod
 	}
 	ranges, a := slices.Clone(status.Ranges), status.Archive
 	if a != nil && a.Error == "" && health.PrimaryHealthy(c) && b.ContinuedBy(a, c.State.Primary.Epoch) {
-		ranges[len(ranges)-1].Extend(r.Time, c.PrimaryService().Instance.Place())
+		ranges[len(ranges)-1].Extend(r.Time, c.PrimaryService().LastKnown().Place())
 	}
 	return ranges
 }

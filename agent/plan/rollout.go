@@ -75,7 +75,7 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 		})
 	}
 	return c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil && c.IsFailing(s.Node)
+		return s.Runs() && s.Observed && !s.Healthy() && s.Status.LastKnown().Work == nil && c.IsFailing(s.Node)
 	})
 }
 

@@ -44,6 +44,6 @@ func (u nodeUpdate) reloadedAccessWhileCutOff() bool {
 
 // isCutOff reports whether n is a running replica that receives nothing from a healthy primary.
 func (u nodeUpdate) isCutOff(n upgrade.Node) bool {
-	in := u.c.ServiceOn(n).Instance
+	in := u.c.ServiceOn(n).LastKnown()
 	return isRunningReplica(u.c, n) && in.Unobservable == "" && (!in.Streaming || n.View.Stalled()) && health.PrimaryHealthy(u.c)
 }

@@ -140,7 +140,7 @@ func (q updateQueue) awaitsReplicas(u nodeUpdate) bool {
 	if !svc.Up() {
 		return q.r.Status == model.PartOpen && !keepsFailing(c, u.n, svc) && !c.IsFailing(u.n.ID())
 	}
-	inPlace := svc.Instance.Writable && upgrade.RestartsInPlace(c.Policy, svc)
+	inPlace := svc.LastKnown().Writable && upgrade.RestartsInPlace(c.Policy, svc)
 	return (u.n.Down == "" || inPlace) && !primaryGoesFirst(c, q.r) && u.replicasRemain()
 }
 
@@ -184,7 +184,7 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 // starts.
 func cannotStart(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	if restarts, _ := health.CrashLoop(c, n.ID(), svc); restarts >= facts.MaxAttempts {
-		return n.View.Reachable && !svc.Instance.Healthy && !health.IsMakingProgress(c, n)
+		return n.View.Reachable && !svc.LastKnown().Healthy && !health.IsMakingProgress(c, n)
 	}
 	starts := c.Steps.Starts(n.ID(), svc.Slot)
 	return n.View.Reachable && !svc.Up() && len(starts) >= facts.MaxAttempts &&

@@ -20,7 +20,7 @@ import (
 func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model.Wait {
 	c, n := u.c, u.n
 	switch source, hung := c.FirstPlaced(func(o facts.Placed) bool {
-		return o.Node != n.ID() && o.IsRunning() && len(o.Status.Instance.Upkeep) > 0
+		return o.Node != n.ID() && o.IsRunning() && len(o.Status.LastKnown().Upkeep) > 0
 	}); {
 	case next.Code == "quorum", next.Code == "blocked", next.Code == "other-process":
 		return wait(next.Code, n.ID(), "%s", next.Wait)
@@ -35,7 +35,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 			"the access rules first", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
 		return wait(next.Code, n.ID(), "%s", next.Wait)
-	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().Instance.Running && !positions.PrimaryMayReopen(c):
+	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().LastKnown().Running && !positions.PrimaryMayReopen(c):
 		// The primary needs the position of a replica that may be down until its own update.
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
@@ -93,7 +93,7 @@ func (u nodeUpdate) givesWay(w *model.Wait) bool {
 	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded" ||
 		w.Code == "failover" && failover != nil && u.c.Elapsed(failover.Began) >= facts.StallAfter
 	return u.isBetweenSteps() &&
-		(needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
+		(needsOtherUpdate || placed.Status.LastKnown().Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
 }
 
 // isBetweenSteps reports whether the update can end without leaving anything half done. A verify

@@ -94,8 +94,8 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
 		// A missing answer is not a pass, unless the server is broken and the update may fix it.
 		restarts, _ := health.CrashLoop(c, n.ID(), svc)
-		lockedOut := !n.Primary && svc.Instance.Unobservable != "" // perhaps by what is rolled back
-		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running ||
+		lockedOut := !n.Primary && svc.LastKnown().Unobservable != "" // perhaps by what is rolled back
+		broken := restarts >= facts.MaxAttempts || !svc.LastKnown().Running ||
 			reverting && (lockedOut || !health.Serves(c, c.Unit(n, svc.Slot)))
 		if (!passed || last.Outcome.Ended.Before(since)) && !(broken && steplog.Failed(last)) {
 			pending = append(pending, preparation{step: st})
@@ -116,7 +116,7 @@ func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc model
 		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
 	}
 	return changes && svc.Traits.Can(model.OpPreflight) && positions.UnreadableBy(c, goal.Version, n.ID(), svc.Slot) == "" &&
-		(svc.Instance.Running || c.Steps.OneWayWriter(n.ID(), svc.Slot) != "")
+		(svc.LastKnown().Running || c.Steps.OneWayWriter(n.ID(), svc.Slot) != "")
 }
 
 // needsStaging reports whether stage must run on n. Each rollout that installs a package stages it
@@ -139,9 +139,9 @@ func hasPassed(preflight *model.Step) bool {
 // "". A change of parameters may need a restart too. A package may provide a missing systemd unit.
 func whyCannotRestart(c *facts.Cluster, svc model.ServiceStatus, release model.Release) string {
 	switch {
-	case svc.Instance.Damaged != "":
-		return svc.Instance.Damaged
-	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.Instance.Running || release.Package == nil):
+	case svc.LastKnown().Damaged != "":
+		return svc.LastKnown().Damaged
+	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.LastKnown().Running || release.Package == nil):
 		return svc.Unit.Missing
 	case svc.Unit.Other != "", svc.Unit.Active && c.State.Primary.Lease != nil:
 		return svc.Unit.Unfit

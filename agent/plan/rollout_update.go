@@ -237,14 +237,14 @@ func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 		starts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.r.FirstStep)
 		if u.r.Status == model.PartReverting && len(starts) > 0 && u.r.StalledSince(starts[0].Since) {
 			failPart(c, p, u.r, n.Name()+" also keeps crashing with "+describe(u.Goal.Target)+
-				upgrade.Detail(svc.Instance.LastError))
+				upgrade.Detail(svc.LastKnown().LastError))
 		}
 		p.add(backoff)
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != model.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
-			n.Name(), counted, st.Op, upgrade.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
+			n.Name(), counted, st.Op, upgrade.Detail(cmp.Or(svc.LastKnown().LastError, n.Down))))
 	default:
 		failPart(c, p, u.r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))
 	}

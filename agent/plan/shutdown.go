@@ -78,7 +78,7 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 		return
 	}
 	for _, svc := range stoppables(c) {
-		in := svc.status.Instance
+		in := svc.status.LastKnown()
 		if !svc.node.View.Reachable || !in.Running {
 			continue
 		}
@@ -125,7 +125,7 @@ func whyNoShutdown(c *facts.Cluster) string {
 		return "the database has not been created yet"
 	case s.Primary.Epoch > 0 && s.Standby == nil && !primary.View.Reachable:
 		return "the primary " + primary.Name() + " is unreachable" + primary.Remedy()
-	case c.PrimaryService().Up() && !c.PrimaryService().Instance.Running:
+	case c.PrimaryService().Up() && !c.PrimaryService().LastKnown().Running:
 		return "the primary " + primary.Name() + " does not respond, so nothing can tell whether a stop would lose data; " +
 			"repair it; `ferryman status` shows the cause"
 	case slices.ContainsFunc(c.Nodes, c.IsReportLate) && c.Elapsed(s.Accepted.At) < facts.StallAfter:

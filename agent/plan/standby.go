@@ -33,7 +33,7 @@ type standbyNode struct {
 // standbyNodes returns the reachable nodes that follow the source and whose data are usable.
 func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
 	for n, svc := range facts.Services(c.Serving) {
-		in := svc.Instance
+		in := svc.LastKnown()
 		follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
 		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) && !c.IsClaimed(n.ID(), operation.Database) {
 			nodes = append(nodes, standbyNode{*n, *svc})
@@ -78,7 +78,7 @@ func runStandby(c *facts.Cluster, p *proposal) {
 		p.wait("standby-demoted", "", "%s", c.State.ExplainReplacement())
 	case c.State.PendingPromotion() != nil:
 		promoteCluster(c, p, nodes)
-	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Position > final.Position }):
+	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.LastKnown().Position > final.Position }):
 		p.wait("standby-demoted", "", "this cluster was demoted to a standby; to promote the other cluster "+
 			"without data loss, set standby.promote.at to %s in that cluster's desired state", final.Token())
 	}
@@ -89,7 +89,7 @@ func runStandby(c *facts.Cluster, p *proposal) {
 func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
 	for n, svc := range facts.Services(c.Nodes) {
 		// A report from the former primary can be older than its fence.
-		if in := svc.Instance; n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
+		if in := svc.LastKnown(); n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
 			p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
 			p.attempt(c, model.Step{
 				Op: model.OpFence, Node: n.ID(), Service: svc.Slot, Args: model.Args{Epoch: in.Epoch},
@@ -109,7 +109,7 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	waiting := func(format string, args ...any) {
 		p.wait("standby-promotion", best.ID(), "the promotion of %s is waiting: %s", best.Name(), fmt.Sprintf(format, args...))
 	}
-	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
+	in, check := best.svc.LastKnown(), c.State.PromotionCheck(best.ID())
 	switch checked := check != nil && check.Outcome.Done(); {
 	case planned && in.Position < final.Position:
 		waiting("the node is still catching up; its replication position is %s and must reach %s", in.Place(), final)
@@ -141,15 +141,15 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 // describeStandbyLoss returns what is known of the writes that an unplanned promotion gives up.
 func describeStandbyLoss(c *facts.Cluster, best standbyNode) string {
 	var known []string
-	if d := best.svc.Instance.Detail; d != nil && !d.Committed.IsZero() {
+	if d := best.svc.LastKnown().Detail; d != nil && !d.Committed.IsZero() {
 		known = append(known, "the last transaction replicated from the source cluster was committed at "+
 			d.Committed.UTC().Format(time.RFC3339Nano))
 	}
 	for _, n := range c.Serving {
 		svc, _ := n.View.Status.Service(best.svc.Slot)
-		if in := svc.Instance; !n.View.Reachable {
+		if in := svc.LastKnown(); !n.View.Reachable {
 			known = append(known, n.Name()+" is unreachable and may have more recent data")
-		} else if in.Position > best.svc.Instance.Position {
+		} else if in.Position > best.svc.LastKnown().Position {
 			known = append(known, fmt.Sprintf("%s is further ahead (at %s) but may not be promoted", n.Name(), in.Place()))
 		}
 	}
@@ -166,7 +166,7 @@ func isSwitchingSites(c *facts.Cluster) bool {
 	}
 	restarting := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
 		return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(svc model.ServiceStatus) bool {
-			return svc.Instance.Epoch != standby.Epoch || svc.Instance.Role != model.RoleReplica
+			return svc.LastKnown().Epoch != standby.Epoch || svc.LastKnown().Role != model.RoleReplica
 		})
 	})
 	hasCandidate := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
@@ -180,7 +180,7 @@ func isSwitchingSites(c *facts.Cluster) bool {
 // strayStandby returns a running service of n that does not follow the source of a standby cluster.
 func strayStandby(c *facts.Cluster, n upgrade.Node) (model.ServiceStatus, bool) {
 	for _, svc := range n.View.Status.Services {
-		if in := svc.Instance; c.State.Standby != nil && in.Running &&
+		if in := svc.LastKnown(); c.State.Standby != nil && in.Running &&
 			(!in.Initialised || in.Epoch != c.State.Standby.Epoch || needsNewCopy(c, n, in)) {
 			return svc, true
 		}
@@ -198,9 +198,9 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 		}
 	}
 	var e election.Evidence
-	anyIntact := slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Damaged == "" && n.Settings.Promotable() })
+	anyIntact := slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.LastKnown().Damaged == "" && n.Settings.Promotable() })
 	for _, n := range nodes {
-		in := n.svc.Instance
+		in := n.svc.LastKnown()
 		moving := in.Work != nil && !n.View.Moved.IsZero() && c.Elapsed(n.View.Moved) < replayPatience
 		if !planned && in.History == "" && moving && n.Settings.Promotable() {
 			return standbyNode{}, wait("standby-promotion", n.ID(),
@@ -222,7 +222,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 
 // followSource is the repair of a running database in a standby cluster.
 func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
-	in, epoch := svc.Instance, c.State.Standby.Epoch
+	in, epoch := svc.LastKnown(), c.State.Standby.Epoch
 	st := onService(c, model.OpFollow, n.ID(), svc.Slot, svc.Selected)
 	st.Args.Standby, st.Args.Epoch = true, epoch
 	switch {
@@ -262,7 +262,7 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Servi
 func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in model.Instance, proposed []model.Step) *model.Wait {
 	restarting := slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
 		return other.View.Reachable && slices.ContainsFunc(other.View.Status.Services, func(s model.ServiceStatus) bool {
-			return s.Instance.Epoch == c.State.Standby.Epoch && !s.Instance.Running
+			return s.LastKnown().Epoch == c.State.Standby.Epoch && !s.LastKnown().Running
 		})
 	})
 	switch other := busyWith(c, model.OpFollow, proposed); {

@@ -28,7 +28,7 @@ func hideSuperseded(s model.State, v model.View) model.View {
 		n.Status.Services = slices.Clone(n.Status.Services)
 		for i := range n.Status.Services {
 			if svc := &n.Status.Services[i]; svc.Slot == s.Primary.Slot {
-				in := &svc.Instance
+				in := svc.LastKnown()
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before, in.Earlier = "", 0, nil, nil
 				in.Reason = "the node will be re-cloned, because a restore or `ferryman resume " +
@@ -39,6 +39,7 @@ func hideSuperseded(s model.State, v model.View) model.View {
 					in.Reason = "a restore has superseded the node's data, which will be moved to a " +
 						"preserved directory and replaced"
 				}
+				svc.Instance = in
 			}
 		}
 		v.Nodes[id] = n
@@ -52,7 +53,7 @@ func hideSuperseded(s model.State, v model.View) model.View {
 func remedyForPrimary(c *facts.Cluster, usual string) string {
 	s := &c.State
 	mayHaveData := func(n upgrade.Node) bool {
-		lacksData := s.IsSuperseded(n.ID()) || n.Member.Lost || n.View.Reachable && !c.ServiceOn(n).Instance.Initialised
+		lacksData := s.IsSuperseded(n.ID()) || n.Member.Lost || n.View.Reachable && !c.ServiceOn(n).LastKnown().Initialised
 		return !n.Primary && !n.Member.Witness && (!lacksData || s.Major.Holds(n.ID()))
 	}
 	if len(s.Superseded) == 0 || s.Restore.Open() && !s.Restore.Committed() || slices.ContainsFunc(c.Nodes, mayHaveData) {
@@ -78,7 +79,7 @@ func remedyForPrimary(c *facts.Cluster, usual string) string {
 func awaitsReclone(c *facts.Cluster, n upgrade.Node, goal model.Goal) bool {
 	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 	return ok && !n.Primary && c.State.IsSuperseded(n.ID()) && !svc.Up() &&
-		upgrade.Selects(svc, goal.Target) && !c.PrimaryService().Instance.Writable
+		upgrade.Selects(svc, goal.Target) && !c.PrimaryService().LastKnown().Writable
 }
 
 // recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they
@@ -91,7 +92,7 @@ func recloneSuperseded(c *facts.Cluster, d model.Decision) model.Decision {
 		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot || st.Rule == model.RuleMajor:
 		case st.Op == model.OpClone:
 			st.Args.Force = true
-		case st.Op == model.OpStart && !primary.Instance.Writable:
+		case st.Op == model.OpStart && !primary.LastKnown().Writable:
 			d.Waits = append(d.Waits, model.Wait{Rule: st.Rule, Code: "superseded", Node: st.Node,
 				Reason: c.Name(st.Node) + " will be re-cloned once the primary accepts writes"})
 			continue

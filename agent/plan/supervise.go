@@ -41,7 +41,7 @@ func superviseSteps(c *facts.Cluster, p *proposal) {
 // isSeenDown reports whether n reports that a service has no process, as after a reboot.
 func isSeenDown(n upgrade.Node, service string) bool {
 	svc, ok := n.View.Status.Service(service)
-	return ok && n.View.Reachable && !svc.Unit.Active && !svc.Instance.Running
+	return ok && n.View.Reachable && !svc.Unit.Active && !svc.LastKnown().Running
 }
 
 // inheritedQuorumRisk returns why an earlier leader's step must not remove n's vote, or "". Voters

@@ -221,7 +221,7 @@ func (sw switchover) commit(p *proposal) {
 // promote makes the new primary writable, retrying until that succeeds.
 func (sw switchover) promote(p *proposal) {
 	c, epoch := sw.c, sw.c.State.Primary.Epoch
-	in, reachable := c.PrimaryService().Instance, sw.to.View.Reachable
+	in, reachable := c.PrimaryService().LastKnown(), sw.to.View.Reachable
 	switch {
 	case sw.to.ID() == "":
 	case !reachable:

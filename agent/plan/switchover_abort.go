@@ -27,11 +27,11 @@ func (sw switchover) unfence(p *proposal) {
 func (sw switchover) restore(p *proposal) {
 	c, svc := sw.c, sw.c.PrimaryService()
 	switch expected := positions.ExpectedReplica(c); {
-	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.Instance.Writable:
+	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.LastKnown().Writable:
 		endSwitchover(p)
 	case !sw.from.View.Reachable:
 		sw.awaitOldPrimary(p)
-	case !svc.Instance.Running:
+	case !svc.LastKnown().Running:
 		p.wait("primary-down", sw.From, "the switchover was aborted; the primary %s, which had been "+
 			"shut down, is being restarted", sw.from.Name())
 	case !positions.PrimaryMayReopen(c):
@@ -39,7 +39,7 @@ func (sw switchover) restore(p *proposal) {
 	case expected != "" && !sw.keptAllWrites():
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+
 			"%s is waiting up to %s for %s to report its replication position", sw.from.Name(), facts.ReportGrace, expected)
-	case svc.Instance.Fenced && svc.Instance.Epoch >= c.State.Primary.Epoch:
+	case svc.LastKnown().Fenced && svc.LastKnown().Epoch >= c.State.Primary.Epoch:
 		resumeWrites(c, p, sw.from, model.OpUnfence) // its guard has fenced it again since
 	default:
 		resumeWrites(c, p, sw.from, model.OpPromote)
@@ -54,7 +54,7 @@ func (sw switchover) keptAllWrites() bool {
 		return false
 	}
 	fenced := sw.fence.Outcome.Result
-	return !positions.IsAhead(sw.c, sw.c.ServiceOn(sw.to).Instance, in) && fenced.History == written.History &&
+	return !positions.IsAhead(sw.c, sw.c.ServiceOn(sw.to).LastKnown(), in) && fenced.History == written.History &&
 		fenced.Position >= written.Position && in.History == fenced.History && in.Position >= fenced.Position
 }
 
@@ -74,7 +74,7 @@ func (sw switchover) oldPrimaryFailed() bool {
 	if !sw.from.View.Reachable || c.Steps.IsBecomingWritable(sw.From) {
 		return false
 	}
-	if c.PrimaryService().Instance.Running {
+	if c.PrimaryService().LastKnown().Running {
 		return len(c.Steps.FailedPromotions()) >= facts.MaxAttempts
 	}
 	return c.Steps.LastClosed(sw.From, sw.Slot, model.OpStart, sw.fence.ID) != nil ||

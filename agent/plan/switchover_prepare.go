@@ -15,7 +15,7 @@ import (
 func (sw switchover) prepare(p *proposal) {
 	c := sw.c
 	// Commits may be blocked too, and an open switchover holds off the remedies for that.
-	if in := c.PrimaryService().Instance; in.Writable && in.Refuses == "" && sw.to.View.Stalled() && !sw.to.Carried {
+	if in := c.PrimaryService().LastKnown(); in.Writable && in.Refuses == "" && sw.to.View.Stalled() && !sw.to.Carried {
 		abortSwitchover(p, "the candidate "+sw.to.Name()+" is not receiving the primary's writes; check its "+
 			"replication and the network between the two hosts")
 		return
@@ -38,7 +38,7 @@ func (sw switchover) prepare(p *proposal) {
 		abortSwitchover(p, "the primary "+sw.from.Name()+" is unreachable")
 		return
 	}
-	if svc := c.PrimaryService(); svc.Up() && !svc.Instance.Running { // a fence would hang, and delay a failover
+	if svc := c.PrimaryService(); svc.Up() && !svc.LastKnown().Running { // a fence would hang, and delay a failover
 		p.wait("no-answer", sw.From, "the switchover is waiting for the database on the primary %s to respond; "+
 			"check its server log, or accept possible data loss: stop it and run `ferryman failover %s --primary-is-dead`",
 			sw.from.Name(), sw.to.Name())
@@ -75,7 +75,7 @@ func (sw switchover) prepare(p *proposal) {
 // does a node whose agent alone is restarting.
 func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
 	primary, svc := c.State.Primary, c.PrimaryService()
-	serving := svc.Instance.Writable && svc.Instance.Refuses == ""
+	serving := svc.LastKnown().Writable && svc.LastKnown().Refuses == ""
 	if !svc.Traits.FenceStops || !serving || c.State.Members[primary.Node].Want != model.WantActive {
 		return upgrade.Gate{}
 	}
@@ -93,11 +93,11 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 	if why := successor.WhySwitchoverBlocksCommits(c, sw.To); why != "" {
 		return why, nil, nil
 	}
-	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
+	if !c.PrimaryService().LastKnown().Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
 		return "", nil, nil
 	}
 	if svc := c.PrimaryService(); (sw.By == byRollout || sw.By == byTurn) && upgrade.RestartsInPlace(c.Policy, svc) {
-		return "it would now lose " + svc.Instance.Unreplicated[0], nil, nil
+		return "it would now lose " + svc.LastKnown().Unreplicated[0], nil, nil
 	}
 	if why := successor.StandingBlocker(c, sw.From); why != "" {
 		return why, nil, nil
@@ -107,7 +107,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
-	urgent := c.PrimaryService().Instance.Refuses != "" && c.State.Format >= model.FormatControls
+	urgent := c.PrimaryService().LastKnown().Refuses != "" && c.State.Format >= model.FormatControls
 	preflight = &model.Step{Op: model.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
 		Args: model.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
@@ -121,7 +121,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 // awaitReplication returns a wait if the candidate is behind the primary, and has received nothing
 // since its preflight reported checked. A connection that was just cut still shows as streaming.
 func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
-	primary, in := sw.c.PrimaryService().Instance, sw.c.ServiceOn(sw.to).Instance
+	primary, in := sw.c.PrimaryService().LastKnown(), sw.c.ServiceOn(sw.to).LastKnown()
 	if checked.History != primary.History || checked.Position >= primary.Position ||
 		in.Position > checked.Position || primary.Refuses != "" {
 		return nil
@@ -133,7 +133,7 @@ func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
 // It is only an optimization, so it is tried once, and not at all on a server that it could crash.
 func (sw switchover) needsCheckpoint() bool {
 	svc := sw.c.PrimaryService()
-	return svc.Traits.FenceStops && svc.Traits.Can(model.OpCheckpoint) && svc.Instance.Refuses == "" &&
+	return svc.Traits.FenceStops && svc.Traits.Can(model.OpCheckpoint) && svc.LastKnown().Refuses == "" &&
 		sw.c.Steps.LastClosed(sw.From, sw.Slot, model.OpCheckpoint, sw.FirstStep) == nil
 }
 

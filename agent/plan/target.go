@@ -24,7 +24,7 @@ func targetOf(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) model.G
 	r := c.Rollout(model.PartDatabase)
 	complete, anyComplete := c.State.Complete[model.PartDatabase]
 	// An empty server may take a new target, since its current one may be why the bootstrap fails.
-	awaitsBackup := c.SinglePrimary && !c.State.Initialised && !svc.Instance.Initialised &&
+	awaitsBackup := c.SinglePrimary && !c.State.Initialised && !svc.LastKnown().Initialised &&
 		c.State.Restore.In(model.RestorePreparing) && !c.Steps.IsRunning(model.OpRestoreCopy)
 	switch {
 	case movesWithTier(c, n, svc):
@@ -60,7 +60,7 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bo
 	updating, serving := false, false
 	for o, peer := range facts.Services(c.Nodes) {
 		updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
-		serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.Instance.Healthy
+		serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.LastKnown().Healthy
 	}
 	return updating && !serving && (!c.HasRoles() || topology.DatabaseDown(c)) && keepsFailing(c, n, svc)
 }
@@ -74,7 +74,7 @@ func keepsFailing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) boo
 // needsSourceVersion reports whether a service must run the version of the one that supplies its
 // data: it has never run, or it has stopped replicating from a primary whose data it cannot read.
 func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
-	in := svc.Instance
+	in := svc.LastKnown()
 	if !n.Primary && positions.UnreadableBy(c, svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
 		return !in.Streaming && health.PrimaryHealthy(c) && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
 	}
@@ -150,7 +150,7 @@ func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint6
 func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.Next {
 	newer := positions.UnreadableBy(c, next.Args.Version, n.ID(), next.Service)
 	switch {
-	case next.Switchover && health.RoleChange(c) == "" && !health.PrimaryHealthy(c) && c.PrimaryService().Instance.Refuses == "" &&
+	case next.Switchover && health.RoleChange(c) == "" && !health.PrimaryHealthy(c) && c.PrimaryService().LastKnown().Refuses == "" &&
 		c.Policy.PrimaryUpdate != model.PrimaryUpdateSwitchover:
 		consent := "set rollout.primaryUpdate: switchover"
 		if c.State.Format < model.FormatOperations {

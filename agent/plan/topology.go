@@ -84,7 +84,7 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 			return
 		}
 		for _, svc := range c.View.Nodes[n.ID()].Status.Services {
-			if svc.Instance.Initialised || svc.Up() {
+			if svc.LastKnown().Initialised || svc.Up() {
 				ch.wait("foreign-data", n.ID(), "%s has a database that this cluster did not create (service %s); "+
 					"run `ferryman adopt %[1]s` to use it, or stop it and move its data directory away", n.Name(), svc.Slot)
 				return
@@ -150,7 +150,7 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 	d := layout.Next(model.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
 	var configured []int
 	for _, s := range c.Unplaced {
-		in, name := s.Status.Instance, "service "+s.Slot+" on "+s.Host
+		in, name := s.Status.LastKnown(), "service "+s.Slot+" on "+s.Host
 		switch {
 		case !in.Running && !in.Initialised:
 			continue
@@ -202,7 +202,7 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 // empty is not protected.
 func recordCreation(c *facts.Cluster, p *proposal) {
 	anyUp := c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Healthy() && (s.Traits.Grouped || s.Status.Instance.Writable)
+		return s.Healthy() && (s.Traits.Grouped || s.Status.LastKnown().Writable)
 	})
 	if anyUp && !c.State.Topology.Created {
 		d := draft(c)
@@ -221,7 +221,7 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 			now.Host, now.Zone, now.Address = m.Name, m.Zone, p.Status.Address
 		}
 		for _, s := range c.Unplaced {
-			if (!member || m.Lost) && s.Role == p.Role && s.Address == p.Address && s.Status.Instance.Initialised {
+			if (!member || m.Lost) && s.Role == p.Role && s.Address == p.Address && s.Status.LastKnown().Initialised {
 				now.Node, now.Slot, now.Host, now.Zone = s.Node, s.Slot, s.Host, s.Zone
 			}
 		}

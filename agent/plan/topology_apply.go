@@ -42,7 +42,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 		claimed := c.AnyPlaced(func(o facts.Placed) bool { return o.Address == s.Address })
 		switch {
 		case !s.Status.Up() || claimed:
-		case s.Status.Instance.Adoption == nil:
+		case s.Status.LastKnown().Adoption == nil:
 			stopPlaced(c, p, s)
 		default:
 			p.wait("foreign-data", s.Node, "service %s on %s is running but is not a member of the database cluster; stop it",
@@ -55,7 +55,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 	st := onService(c, model.OpStop, s.Node, s.Slot, s.Status.Selected)
 	st.Args.Topology = c.State.Topology.Generation
-	switch in := s.Status.Instance; {
+	switch in := s.Status.LastKnown(); {
 	case s.Status.Unit.Other != "":
 		p.wait("other-process", s.Node, "service %s on %s must be stopped by hand: %s", s.Slot, s.Host, s.Status.Unit.Unfit)
 		return
@@ -127,7 +127,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 		return s.Tier
 	}
 	outdated := slices.DeleteFunc(slices.Clone(c.Placed), func(s facts.Placed) bool {
-		return !s.Runs() || !s.IsRunning() || s.Status.Instance.Membership.Current(t.Generation)
+		return !s.Runs() || !s.IsRunning() || s.Status.LastKnown().Membership.Current(t.Generation)
 	})
 	slices.SortStableFunc(outdated, func(a, b facts.Placed) int { return cmp.Compare(rank(a), rank(b)) })
 	for _, s := range outdated {
@@ -174,7 +174,7 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	if last := earlier.Last(); last != nil && last.Outcome.Done() {
 		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
 			p.wait("backoff", s.Node, "the configuration of %s will be retried in %s%s", s.Name(), delay.Round(time.Second),
-				upgrade.Detail(s.Status.Instance.Membership.Why))
+				upgrade.Detail(s.Status.LastKnown().Membership.Why))
 			return
 		}
 	}
@@ -202,7 +202,7 @@ func adoptedGoal(c *facts.Cluster) model.Goal {
 // whyNotRestarted returns why s may not be restarted for the topology now, or nil. A restart that
 // costs nothing, or that a replacement depends on, ignores rollouts and maintenance windows.
 func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
-	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
+	needs := s.Name() + " needs a restart (" + s.Status.LastKnown().Membership.Why + ")"
 	since := lastParameterChange(c, s)
 	restarts := slices.DeleteFunc(earlierSteps(c, s, model.OpStop), func(st model.Step) bool {
 		return !st.Outcome.Done() || st.ID < since
@@ -264,7 +264,7 @@ func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 // for clients must know it too, or the database would disconnect them.
 func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	s, placed := c.PlacedAt(n.ID(), svc.Slot)
-	if !placed || svc.Instance.Initialised {
+	if !placed || svc.LastKnown().Initialised {
 		return nil
 	}
 	if taken, _ := c.View.Connected(c.State.Topology, s.ID); taken && s.Traits.Grouped && s.Since > 1 && s.IsStopped() {
@@ -272,7 +272,7 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus)
 			"replaces has no running agent, stop the service there", s.Name())
 	}
 	for _, o := range c.Placed {
-		known := o.Status.Instance.Membership.Current(s.Since)
+		known := o.Status.LastKnown().Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.IsRunning()
 		serves := o.Traits.Clients && !topology.DatabaseDown(c) &&
 			(o.Healthy() || topology.IsStalledClient(c, o) || o.Needs(c.State.Topology) == model.NeedsRestart)

@@ -80,7 +80,7 @@ func firstToStop(c *facts.Cluster, active []model.ServiceStatus) model.ServiceSt
 		switch role, _ := model.FindRole(c.Roles, svc.Tier); {
 		case role.KeepsAddress:
 			return 1
-		case role.Clients && !svc.Instance.Healthy:
+		case role.Clients && !svc.LastKnown().Healthy:
 			return -1
 		}
 		return 0

@@ -85,7 +85,7 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 	s, _ := c.PlacedAt(n.ID(), n.Slot)
 	behind, leaving := leavingBehind(c, r)
 	source, unconfirmed := c.FirstPlaced(func(o facts.Placed) bool {
-		return o.Tier == 0 && !o.Status.Instance.Membership.Current(t.Generation)
+		return o.Tier == 0 && !o.Status.LastKnown().Membership.Current(t.Generation)
 	})
 	switch {
 	case t.Adopted && r.First && unconfirmed:
@@ -116,13 +116,13 @@ func (u nodeUpdate) whyGroupIsStranded() string {
 	}
 	peer, found := c.FirstPlaced(func(s facts.Placed) bool {
 		failed := c.Steps.Attempts(s.Node, s.Slot, model.OpStart, u.FirstStep).LastClosed()
-		return s.Group == own.Group && s.ID != own.ID && s.Status.Instance.Diverged && steplog.Failed(failed)
+		return s.Group == own.Group && s.ID != own.ID && s.Status.LastKnown().Diverged && steplog.Failed(failed)
 	})
 	if !found || maps.Equal(u.r.From.Target.Parameters, u.r.To.Target.Parameters) {
 		return ""
 	}
 	return "the database is down, and " + peer.Name() + " cannot start with the new parameters" +
-		upgrade.Detail(peer.Status.Instance.Reason)
+		upgrade.Detail(peer.Status.LastKnown().Reason)
 }
 
 // withRelease returns st with role's release in its arguments, if st is a stage, switch or

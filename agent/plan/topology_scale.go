@@ -194,7 +194,7 @@ func whyNotInformed(c *facts.Cluster) string {
 	}
 	for _, p := range c.Placed {
 		needed := p.Healthy() || p.Tier == 0 || p.Traits.Grouped
-		if p.Runs() && needed && !(p.Observed && p.Status.Instance.Membership.Current(c.State.Topology.Generation)) {
+		if p.Runs() && needed && !(p.Observed && p.Status.LastKnown().Membership.Current(c.State.Topology.Generation)) {
 			return p.Name() + " has not loaded the current cluster configuration"
 		}
 	}
@@ -234,7 +234,7 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 			continue
 		}
 		s, _ := c.PlacedAt(open.Node, open.Service)
-		switch work := s.Status.Instance.Work; {
+		switch work := s.Status.LastKnown().Work; {
 		case s.IsStopped():
 			p.close(c, open, model.StatusCancelled, "the database process exited")
 		case work != nil:

@@ -43,7 +43,7 @@ func (t turn) obstacle() *model.Wait {
 		return blocked(gate.Code, gate.Reason)
 	}
 	// Consent covers an outage, but not a restart with a library that would corrupt the indexes.
-	differs := func(o upgrade.Node) bool { return o.Incompatible != "" && c.ServiceOn(o).Instance.Damaged == "" }
+	differs := func(o upgrade.Node) bool { return o.Incompatible != "" && c.ServiceOn(o).LastKnown().Damaged == "" }
 	if o := firstNode(c.Nodes, differs); o != nil && t.staysPrimary() && !t.Begun() {
 		return blocked("turn", "the same update could corrupt the indexes of the primary, because on "+o.Name()+", "+
 			o.Incompatible+"; switch over and rebuild them, as postgresql/new-operating-system.md in the manual describes")
@@ -100,7 +100,7 @@ func (t turn) outage() string {
 	case n.Primary && !successor.CanSwitchOver(c, n, primary.Selected):
 		return "no replica can take over from the primary " + n.Name() + ", so writes stop while it is down"
 	case n.Primary && upgrade.RestartsInPlace(c.Policy, primary):
-		why := "a switchover would lose " + strings.Join(primary.Instance.Unreplicated, ", ")
+		why := "a switchover would lose " + strings.Join(primary.LastKnown().Unreplicated, ", ")
 		if to, _, ok := successor.Best(c, primary.Selected); ok {
 			why += " (`ferryman switchover " + to.Name() + "` accepts that)"
 		}
@@ -146,7 +146,7 @@ func (t turn) confirmations() (need, left int) {
 		return 0, 0
 	}
 	if need = s.Accepted.Document.Database.Guarantees(); s.Accepted.Document.Database.Durability == "" {
-		need = c.PrimaryService().Instance.SyncReplicas
+		need = c.PrimaryService().LastKnown().SyncReplicas
 	}
 	return need, max(0, facts.Tally(c.Serving, confirms)-2) // the node itself, and the primary
 }
@@ -168,7 +168,7 @@ func (t turn) checkBudget() upgrade.Gate {
 		purpose = disruption.Update
 	}
 	for _, svc := range n.View.Status.Services {
-		if why := cmp.Or(slices.Concat(svc.Instance.Blockers, []string{whyCannotRestart(c, svc, model.Release{})})...); why != "" && svc.Instance.Running {
+		if why := cmp.Or(slices.Concat(svc.LastKnown().Blockers, []string{whyCannotRestart(c, svc, model.Release{})})...); why != "" && svc.LastKnown().Running {
 			return upgrade.Closed("blocked", "%s must not be stopped now: %s; fix that, or wait for it to pass", n.Name(), why)
 		}
 		if placed, _ := c.PlacedAt(n.ID(), svc.Slot); placed.Traits.Grouped && c.State.Topology.Replicas == 1 {
@@ -187,7 +187,7 @@ func (t turn) checkBudget() upgrade.Gate {
 	if _, why, ok := successor.BestLossless(c, c.PrimaryService().Selected); switchesOver && !ok {
 		return upgrade.Closed("switchover-candidate", "no replica is ready to take over from the primary: %s; repair a replica", why)
 	}
-	if switchesOver && !c.PrimaryService().Instance.Writable {
+	if switchesOver && !c.PrimaryService().LastKnown().Writable {
 		return upgrade.Closed("switchover-candidate", "the primary accepts no writes, so it cannot switch over; repair it")
 	}
 	if other, gate := upgrade.Settled(c.Policy, c.Serving, n, c.Now); !gate.Open() && !c.HasRoles() && t.Phase == model.TurnWaiting {
@@ -207,9 +207,9 @@ func (t turn) whyNotBack() string {
 		return n.Down
 	case !n.View.CaughtUp:
 		return "its agent has not caught up with the Raft log"
-	case slices.ContainsFunc(actual, func(svc model.ServiceStatus) bool { return !svc.Spare && !svc.Instance.Running }):
+	case slices.ContainsFunc(actual, func(svc model.ServiceStatus) bool { return !svc.Spare && !svc.LastKnown().Running }):
 		return "its database is not running"
-	case facts.AnyService(n, func(svc model.ServiceStatus) bool { return svc.Instance.Drained }):
+	case facts.AnyService(n, func(svc model.ServiceStatus) bool { return svc.LastKnown().Drained }):
 		return "it takes no clients yet"
 	case replica && !replication.IsCaughtUp(c, n):
 		return "its replica has not caught up with the primary"

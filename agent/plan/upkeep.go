@@ -25,8 +25,8 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Nodes {
 		for _, declared := range n.Member.Services {
 			svc, _ := n.View.Status.Service(declared.Slot)
-			if n.View.Reachable && n.Suffrage != "" && svc.Instance.Running && svc.Traits.Can(model.OpUpkeep) {
-				for _, task := range svc.Instance.Upkeep {
+			if n.View.Reachable && n.Suffrage != "" && svc.LastKnown().Running && svc.Traits.Can(model.OpUpkeep) {
+				for _, task := range svc.LastKnown().Upkeep {
 					proposeUpkeep(c, p, n, svc, task)
 				}
 			}
@@ -77,8 +77,8 @@ func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStat
 		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
 	case svc.Traits.Primaries == 1 && !health.PrimaryHealthy(c):
 		return "the primary is not healthy"
-	case len(svc.Instance.Blockers) > 0:
-		return svc.Instance.Blockers[0]
+	case len(svc.LastKnown().Blockers) > 0:
+		return svc.LastKnown().Blockers[0]
 	case n.Member.Want != model.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
 		return "the agent would not be able to start the database server again; repair its unit, " +
 			"or end the node's maintenance"

@@ -60,7 +60,7 @@ type Node struct {
 
 // NewNode builds a Node from a member, its settings and its status.
 func NewNode(m model.Member, settings model.NodeSettings, svc model.ServiceStatus) Node {
-	in := svc.Instance
+	in := svc.LastKnown()
 	return Node{
 		ID: m.ID, Name: m.Name, Position: Position{HasData: in.Initialised, Offset: in.Position},
 		Candidate: settings.Promotable(), Excluded: !settings.Promotable(), Priority: settings.FailoverPriority,

@@ -136,7 +136,7 @@ func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.
 	// A hung primary may resume, so an update may not stop it beside another node. A rollback may,
 	// because the release that it removes can be the cause.
 	mayResume := purpose == Update && c.Rollout(model.PartDatabase).Status != model.PartReverting &&
-		n.Primary && c.PrimaryService().Up() && c.PrimaryService().Instance.Writable
+		n.Primary && c.PrimaryService().Up() && c.PrimaryService().LastKnown().Writable
 	serves := health.Serves(c, n)
 	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !serves && !mayResume {
 		return gate
@@ -206,7 +206,7 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	primary, db := c.PrimaryService(), c.State.Accepted.Document.Database
 	need := db.Guarantees()
 	if db.Durability == "" {
-		need = primary.Instance.SyncReplicas
+		need = primary.LastKnown().SyncReplicas
 	}
 	report := model.Report{State: c.State, View: c.View}
 	now, _ := report.SyncReplicas(primary, "")
@@ -222,7 +222,7 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	}
 	switch svc, _ := n.View.Status.Service(n.Slot); {
 	case need == 0:
-	case primary.Instance.Unobservable != "" && (n.Primary || svc.Instance.Streaming):
+	case primary.LastKnown().Unobservable != "" && (n.Primary || svc.LastKnown().Streaming):
 		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown; "+
 			"restore its agent's access to the server")
 	case left < need && left < now:
@@ -246,7 +246,7 @@ func ExcuseLaterTiers(c *facts.Cluster, nodes []upgrade.Node, n upgrade.Node, ad
 	for i, o := range nodes {
 		active := o.View.Reachable && o.Member.Want == model.WantActive
 		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && facts.AnyService(o, later) &&
-			!facts.AnyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) &&
+			!facts.AnyService(o, func(s model.ServiceStatus) bool { return !s.LastKnown().Healthy && !later(s) }) &&
 			!isRecovering(c, o, admitted) {
 			nodes = slices.Clone(nodes)
 			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())

@@ -70,7 +70,7 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	if why := topology.WhyClientsMustStay(c, p); why != "" {
 		return upgrade.Closed("blocked", "%s", why)
 	}
-	if !p.Healthy() && p.Status.Instance.Unobservable == "" {
+	if !p.Healthy() && p.Status.LastKnown().Unobservable == "" {
 		return upgrade.Gate{}
 	}
 	if o, ok := peer(func(o facts.Placed) bool { return whyGroupsMustRun(o) != "" }); ok && p.Traits.Grouped {
@@ -105,17 +105,17 @@ func keepsData(p facts.Placed) bool { return p.Traits.Grouped || p.Traits.Arbitr
 func (b *Budget) mayBeCause(p, o facts.Placed) bool {
 	c := b.c
 	rollsBack := c.Rollout(model.PartDatabase).Status == model.PartReverting
-	dependent := !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
+	dependent := !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.LastKnown().Unobservable != ""
 	// An engine asks for the restart of an arbitrator that has lost sight of a running member.
-	unseen := p.Traits.Arbitrates && len(p.Status.Instance.Upkeep) > 0 && p.Healthy() &&
-		o.Observed && o.Traits.Grouped && o.Status.Instance.Unobservable != ""
+	unseen := p.Traits.Arbitrates && len(p.Status.LastKnown().Upkeep) > 0 && p.Healthy() &&
+		o.Observed && o.Traits.Grouped && o.Status.LastKnown().Unobservable != ""
 	return topology.RestartAdmits(c, p, o) || unseen || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
 }
 
 // isRecovering reports whether p is a member of a group that is starting and makes progress,
 // however long that takes.
 func (b *Budget) isRecovering(p facts.Placed) bool {
-	in := p.Status.Instance
+	in := p.Status.LastKnown()
 	return p.Traits.Grouped && p.Observed && p.Status.Up() && !in.Healthy && in.Work != nil &&
 		b.c.Now.Sub(b.c.View.Nodes[p.Node].Moved) < facts.StallAfter
 }
@@ -124,7 +124,7 @@ func (b *Budget) isRecovering(p facts.Placed) bool {
 // group, or "". Only p knows whether a failed attempt could keep that member from starting again.
 // It says so with a blocker that is also a warning.
 func whyGroupsMustRun(p facts.Placed) string {
-	in := p.Status.Instance
+	in := p.Status.LastKnown()
 	if !p.Healthy() || !p.Status.Traits.Can(model.OpRedistribute) {
 		return ""
 	}
@@ -141,7 +141,7 @@ func whyGroupsMustRun(p facts.Placed) string {
 
 // whyNoRoom returns "" unless p has too little disk space for a checkpoint.
 func whyNoRoom(p facts.Placed) string {
-	d := p.Status.Instance.Detail
+	d := p.Status.LastKnown().Detail
 	if d == nil || d.Disk == nil || d.Disk.Size == 0 {
 		return ""
 	}

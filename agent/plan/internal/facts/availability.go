@@ -32,9 +32,9 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 		case c.HasDrifted(svc):
 			return "the node's database version (" + svc.Selected.Version + ") or parameters differ from the cluster's"
 		case svc.Traits.Primaries != 1 || c.State.Primary.Epoch == 0 || c.State.Switchover != nil:
-		case n.Primary && !svc.Instance.Writable:
+		case n.Primary && !svc.LastKnown().Writable:
 			return "the primary is not accepting writes"
-		case !n.Primary && !n.Settings.Replicates(svc.Instance):
+		case !n.Primary && !n.Settings.Replicates(svc.LastKnown()):
 			return "not replicating from the primary"
 		}
 	}
@@ -66,7 +66,7 @@ func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
 func (c *Cluster) MayOnlyBeSlow(n upgrade.Node) bool {
 	return n.View.Reachable && c.Elapsed(Later(n.View.DownSince, n.View.TimedOut)) < 2*ReportGrace &&
 		AnyService(n, func(svc model.ServiceStatus) bool {
-			return svc.Up() && !svc.Instance.Running && (!n.Primary || svc.Instance.Writable)
+			return svc.Up() && !svc.LastKnown().Running && (!n.Primary || svc.LastKnown().Writable)
 		})
 }
 

@@ -27,7 +27,7 @@ func (c *Cluster) isExpectedBack(n upgrade.Node) bool {
 // others confirm the commits, it also takes the replica out of the synchronous set, because a
 // failover would otherwise have to wait for its position.
 func (c *Cluster) demoteForTurn() {
-	id, primary := c.State.ActiveTurn(), c.PrimaryService().Instance
+	id, primary := c.State.ActiveTurn(), c.PrimaryService().LastKnown()
 	if id == "" || id == c.State.Primary.Node {
 		return
 	}

@@ -48,6 +48,7 @@ type Cluster struct {
 
 // New derives the facts for one planning pass.
 func New(s model.State, v model.View, now time.Time) *Cluster {
+	v = v.MarkStale()
 	c := &Cluster{State: s, View: v, Now: now, Policy: s.Policy()}
 	c.Steps = steplog.Of(&c.State, v.Nodes)
 	if s.Accepted != nil {

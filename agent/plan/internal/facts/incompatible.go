@@ -11,7 +11,7 @@ import (
 func (c *Cluster) excludeIncompatible() {
 	for i := range c.Nodes {
 		n := &c.Nodes[i]
-		why := c.ServiceOn(*n).Instance.Incompatible
+		why := c.ServiceOn(*n).LastKnown().Incompatible
 		if why != "" && !n.Primary && n.Settings.Promotable() && !c.isChosen(n.ID()) && !c.allHostsChanged() {
 			n.Incompatible, n.Settings.NeverPromote = why, true
 		}
@@ -34,6 +34,6 @@ func (c *Cluster) allHostsChanged() bool {
 		return n.Primary || n.Member.Lost || len(n.Member.Services) == 0
 	})
 	return len(replicas) >= 2 && !slices.ContainsFunc(replicas, func(n upgrade.Node) bool {
-		return !c.ServiceOn(n).Instance.HostChanged
+		return !c.ServiceOn(n).LastKnown().HostChanged
 	})
 }

@@ -29,18 +29,20 @@ type Placed struct {
 func (p Placed) Name() string { return fmt.Sprintf("%s node %d on %s", p.Role, p.ID, p.Host) }
 
 // Healthy reports whether the service is known to do its work.
-func (p Placed) Healthy() bool { return p.IsRunning() && p.Status.Up() && p.Status.Instance.Healthy }
+func (p Placed) Healthy() bool { return p.IsRunning() && p.Status.Up() && p.Status.LastKnown().Healthy }
 
 // IsRunning reports whether the service is known to respond.
-func (p Placed) IsRunning() bool { return p.Observed && p.Status.Instance.Running }
+func (p Placed) IsRunning() bool { return p.Observed && p.Status.LastKnown().Running }
 
 // IsStopped reports whether the service is known to have no process.
-func (p Placed) IsStopped() bool { return p.Observed && !p.Status.Up() && !p.Status.Instance.Running }
+func (p Placed) IsStopped() bool {
+	return p.Observed && !p.Status.Up() && !p.Status.LastKnown().Running
+}
 
 // MayServe reports whether stopping the service could take anything away from the database. A
 // member of a group counts unless it is known to be stopped or starting.
 func (p Placed) MayServe() bool {
-	in := p.Status.Instance
+	in := p.Status.LastKnown()
 	switch {
 	case !p.Observed || p.Healthy() || in.Unobservable != "":
 		return true
@@ -55,7 +57,7 @@ func (p Placed) KeepsAddress() bool { return p.Traits.KeepsAddress || p.Pinned }
 
 // Problem returns why a service is not healthy.
 func (p Placed) Problem() string {
-	in := p.Status.Instance
+	in := p.Status.LastKnown()
 	switch {
 	case !p.Observed:
 		return "the agent of " + p.Name() + " is unreachable"
@@ -69,7 +71,7 @@ func (p Placed) Problem() string {
 
 // Needs returns the action that makes the service use topology t, or "" if that is unknown.
 func (p Placed) Needs(t *model.Topology) model.ConfigAction {
-	m := p.Status.Instance.Membership
+	m := p.Status.LastKnown().Membership
 	if !p.IsRunning() || m == nil || m.Generation != t.Generation {
 		return ""
 	}
@@ -169,7 +171,7 @@ func (c *Cluster) findSpares() {
 				c.Unplaced = append(c.Unplaced, s)
 			}
 			// Data of unknown origin must not join a group.
-			if s.IsStopped() && !(role.Grouped && s.Status.Instance.Initialised) {
+			if s.IsStopped() && !(role.Grouped && s.Status.LastKnown().Initialised) {
 				c.Spares = append(c.Spares, p)
 			}
 		}

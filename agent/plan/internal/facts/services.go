@@ -15,7 +15,7 @@ const StallAfter = 30 * time.Second
 
 // AllRunning reports whether every service that n reports is up and responding.
 func AllRunning(n upgrade.Node) bool {
-	return !AnyService(n, func(svc model.ServiceStatus) bool { return !svc.Up() || !svc.Instance.Running })
+	return !AnyService(n, func(svc model.ServiceStatus) bool { return !svc.Up() || !svc.LastKnown().Running })
 }
 
 // Services yields the services that nodes last reported, each after its node. Both are large, and
@@ -64,7 +64,7 @@ func (c *Cluster) ServiceOn(n upgrade.Node) model.ServiceStatus {
 // the report is current: n is reachable, and the instance is running and has loaded its data.
 func (c *Cluster) LiveInstance(n upgrade.Node) (in model.Instance, live bool) {
 	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-	return svc.Instance, ok && n.View.Reachable && svc.Instance.Running && !IsLoading(svc.Instance)
+	return svc.LastKnown(), ok && n.View.Reachable && svc.LastKnown().Running && !IsLoading(svc.LastKnown())
 }
 
 // PrimaryService returns the last reported status of the recorded primary's service.

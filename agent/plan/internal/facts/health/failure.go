@@ -31,7 +31,7 @@ func LeaseExpiry(c *facts.Cluster) string {
 // connect to the primary, as with a wrong password, because a new primary would fare no better.
 func PrimaryIsolation(c *facts.Cluster) string {
 	primary := c.PrimaryService()
-	if in := primary.Instance; !c.PrimaryReachable() || !in.Running || !in.Writable || c.State.Accepted == nil {
+	if in := primary.LastKnown(); !c.PrimaryReachable() || !in.Running || !in.Writable || c.State.Accepted == nil {
 		return ""
 	}
 	silence := min(model.Report{State: c.State, View: c.View}.ReplicaSilence(primary), c.Elapsed(c.State.Primary.Since))
@@ -62,7 +62,7 @@ func PrimaryIsolation(c *facts.Cluster) string {
 // It returns "" if the database is working or should be given more time.
 func PrimaryFailure(c *facts.Cluster, n upgrade.Node) string {
 	svc, lease := c.PrimaryService(), c.State.Primary.Lease.Length.Std()
-	in, downtime := svc.Instance, PrimaryUnhealthyFor(c)
+	in, downtime := svc.LastKnown(), PrimaryUnhealthyFor(c)
 	switch {
 	case in.Writable && in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2:
 		return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
@@ -114,7 +114,7 @@ func updateMayRestorePrimary(c *facts.Cluster, n upgrade.Node) bool {
 		return false
 	}
 	switch status := c.Rollout(update.Part).Status; {
-	case svc.Instance.Running || status == model.PartOpen:
+	case svc.LastKnown().Running || status == model.PartOpen:
 		return true
 	case status == model.PartHalted:
 		return false
@@ -140,12 +140,12 @@ func primaryRegression(c *facts.Cluster, n upgrade.Node, in model.Instance) stri
 	in.Position += uint64(in.Unproven)
 	for _, other := range c.Serving {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
-		if !ok || other.ID() == n.ID() || history == "" || svc.Instance.History != history {
+		if !ok || other.ID() == n.ID() || history == "" || svc.LastKnown().History != history {
 			continue
 		}
-		if in.History != history || svc.Instance.Position > in.Position {
+		if in.History != history || svc.LastKnown().Position > in.Position {
 			return fmt.Sprintf("the primary restarted with data only up to %s, while replica %s has data up to %s",
-				in.Place(), other.Name(), svc.Instance.Place())
+				in.Place(), other.Name(), svc.LastKnown().Place())
 		}
 	}
 	return ""
@@ -187,7 +187,7 @@ func primaryKeepsCrashing(c *facts.Cluster, n upgrade.Node, svc model.ServiceSta
 // yet overdue.
 func primaryIsComingUp(c *facts.Cluster, n upgrade.Node, op model.Op) bool {
 	grace := facts.StallAfter
-	if c.PrimaryService().Instance.Running {
+	if c.PrimaryService().LastKnown().Running {
 		grace = promotionGrace
 	}
 	return c.Steps.AnyOpen(func(st *model.Step) bool {

@@ -12,7 +12,7 @@ import (
 
 // PrimaryHealthy reports whether the primary is seen to be writable and is not being replaced.
 func PrimaryHealthy(c *facts.Cluster) bool {
-	in := c.PrimaryService().Instance
+	in := c.PrimaryService().LastKnown()
 	return c.PrimaryReachable() && RoleChange(c) == "" &&
 		in.Running && in.Writable && in.Unobservable == "" && in.Refuses == ""
 }
@@ -52,7 +52,7 @@ func RoleChangeBeforeUpdates(c *facts.Cluster) string {
 	mayServe := func(n upgrade.Node) bool {
 		svc := c.ServiceOn(n)
 		restarts, _ := CrashLoop(c, n.ID(), svc)
-		hasData := n.View.Reachable && svc.Instance.Initialised || !n.View.Reachable && n.Primary
+		hasData := n.View.Reachable && svc.LastKnown().Initialised || !n.View.Reachable && n.Primary
 		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, model.OpStart) &&
 			c.Elapsed(n.View.DownSince) >= facts.StallAfter
 		return hasData && restarts < facts.MaxAttempts && !cannotStart
@@ -94,7 +94,7 @@ func PredatesStandby(c *facts.Cluster, in model.Instance) bool {
 // StandbyInstance returns the last status of n's only database. A standby cluster records no slot.
 func StandbyInstance(n upgrade.Node) model.Instance {
 	if all := n.View.Status.Services; len(all) > 0 {
-		return all[0].Instance
+		return all[0].LastKnown()
 	}
 	return model.Instance{Initialised: len(n.Member.Services) > 0}
 }
@@ -114,7 +114,7 @@ func StrayPrimary(c *facts.Cluster) (upgrade.Node, bool) {
 		if n.Primary || !n.View.Reachable || WasFencedBySwitchover(c, n.ID()) {
 			continue
 		}
-		in := c.ServiceOn(n).Instance
+		in := c.ServiceOn(n).LastKnown()
 		// Ignore a report that predates the failover's kill of this node, the old primary.
 		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpFence, 0).Last(); kill != nil &&
 			kill.Args.Kill && !kill.Since.After(c.State.Primary.Since) && !n.View.Contact.After(kill.Since) {
@@ -123,7 +123,7 @@ func StrayPrimary(c *facts.Cluster) (upgrade.Node, bool) {
 		fencing := c.Steps.AnyOpen(func(st *model.Step) bool {
 			return st.Op == model.OpFence && st.Node == n.ID() && !st.Args.Kill && c.Elapsed(st.Since) < facts.ReportGrace
 		})
-		own := c.PrimaryService().Instance // its report can be the first to show the promotion
+		own := c.PrimaryService().LastKnown() // its report can be the first to show the promotion
 		unreported := own.Streaming && own.Following == c.ServiceOn(n).Address && own.History != in.History
 		if in.Epoch > 0 && (in.Running && in.Writable || fencing || unreported && PrimaryFollowsStray(c)) {
 			return n, true
@@ -143,7 +143,7 @@ func WasFencedBySwitchover(c *facts.Cluster, id model.NodeID) bool {
 // promoted by hand, as after Redis's FAILOVER command. The primary has then lost no writes. A
 // streaming link is proof enough, because the member's own report may be out of date.
 func PrimaryFollowsStray(c *facts.Cluster) bool {
-	own := c.PrimaryService().Instance
+	own := c.PrimaryService().LastKnown()
 	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 			in, live := c.LiveInstance(n)

@@ -21,7 +21,7 @@ func Serves(c *facts.Cluster, n upgrade.Node) bool {
 		return true
 	}
 	return n.Down == "" || !n.View.Reachable || c.MayOnlyBeSlow(n) ||
-		n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
+		n.HasLiveCopy(!n.Primary && !c.PrimaryService().LastKnown().Writable)
 }
 
 func primaryIsStarting(c *facts.Cluster) bool {
@@ -81,8 +81,8 @@ func WhyDown(c *facts.Cluster, node model.NodeID, svc model.ServiceStatus) strin
 	switch result := svc.Unit.Result; {
 	case steplog.Failed(start):
 		return model.Brief(start.Outcome.Reason)
-	case svc.Instance.LastError != "":
-		return model.Brief(svc.Instance.LastError)
+	case svc.LastKnown().LastError != "":
+		return model.Brief(svc.LastKnown().LastError)
 	case result == "success":
 		return "its process exited with status 0; see the server's log"
 	case result != "":
@@ -95,5 +95,5 @@ func WhyDown(c *facts.Cluster, node model.NodeID, svc model.ServiceStatus) strin
 // advanced recently.
 func IsMakingProgress(c *facts.Cluster, n upgrade.Node) bool {
 	return n.View.Reachable && c.Now.Sub(n.View.Moved) < facts.StallAfter &&
-		facts.AnyService(n, func(svc model.ServiceStatus) bool { return svc.Instance.Work != nil })
+		facts.AnyService(n, func(svc model.ServiceStatus) bool { return svc.LastKnown().Work != nil })
 }

@@ -36,7 +36,7 @@ func Of(c *facts.Cluster, in model.Instance) election.Position {
 // result was never reported: the promoted node is on that history, or is the primary and
 // has lost it in a crash. A history on which a replica was fenced was begun by hand instead.
 func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
-	own := c.PrimaryService().Instance
+	own := c.PrimaryService().LastKnown()
 	if c.State.Order(own.History) > 0 && in.Position < own.Position {
 		return false // a failover ranks it lower too, and no switchover to it could succeed
 	}
@@ -50,8 +50,8 @@ func mayBeFromLostPromotion(c *facts.Cluster, in model.Instance) bool {
 		svc := c.ServiceOn(promoted)
 		// An engine that does not keep its history on disk invents one at every start.
 		wrote := in.Position > c.Steps.UnreportedPromotionPoint(last)
-		explained = explained || svc.Instance.History == in.History && (svc.Traits.TellsDown || wrote) &&
-			!forkedBefore(c, last, svc.Instance.Fork, own)
+		explained = explained || svc.LastKnown().History == in.History && (svc.Traits.TellsDown || wrote) &&
+			!forkedBefore(c, last, svc.LastKnown().Fork, own)
 	}
 	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
@@ -73,7 +73,7 @@ func IsAhead(c *facts.Cluster, a, b model.Instance) bool { return Of(c, a).Ahead
 // PrimaryInstance returns the primary's instance at the highest position that it is known to have
 // reached. That includes Instance.Unproven, so that no replica without those data replaces it.
 func PrimaryInstance(c *facts.Cluster) model.Instance {
-	in := c.PrimaryService().Instance
+	in := c.PrimaryService().LastKnown()
 	in.Position += uint64(in.Unproven)
 	in.Position = c.Steps.ProvenPosition(c.State.Primary.Node, in)
 	return in
@@ -100,7 +100,7 @@ func PrimaryLacksDataOf(c *facts.Cluster, n upgrade.Node) bool {
 // AnyReplicaAheadOf reports whether a replica was last known to have data beyond a place.
 func AnyReplicaAheadOf(c *facts.Cluster, at model.Place) bool {
 	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
-		return !n.Primary && !n.Member.Lost && IsAhead(c, c.ServiceOn(n).Instance, InstanceAt(at))
+		return !n.Primary && !n.Member.Lost && IsAhead(c, c.ServiceOn(n).LastKnown(), InstanceAt(at))
 	})
 }
 
@@ -162,7 +162,7 @@ func Replicated(c *facts.Cluster) (all []election.Position) {
 		all = append(all, Of(c, InstanceAt(elected)))
 	}
 	for _, n := range c.Nodes {
-		in := c.ServiceOn(n).Instance
+		in := c.ServiceOn(n).LastKnown()
 		lostPrimary := unpromoted && !n.View.Reachable && in.Role == model.RolePrimary
 		if !n.Primary && !n.Member.Lost && !lostPrimary {
 			all = append(all, Of(c, in))
@@ -304,11 +304,11 @@ func outSince(n upgrade.Node) time.Time { return facts.Later(n.View.DownSince, n
 // at every start, so it is not judged.
 func PrimaryOnForeignHistory(c *facts.Cluster) bool {
 	svc := c.PrimaryService()
-	history := svc.Instance.History
+	history := svc.LastKnown().History
 	if !svc.Traits.TellsDown || c.State.Primary.History == "" || history == "" || c.State.Order(history) > 0 {
 		return false
 	}
-	if end, ok := c.Steps.RestoredTo(c.State.Primary.Node); ok && end == svc.Instance.Place() {
+	if end, ok := c.Steps.RestoredTo(c.State.Primary.Node); ok && end == svc.LastKnown().Place() {
 		return false // a crash has undone the promotion of the restored copy
 	}
 	return !c.Steps.PromotionMayExplain(history)

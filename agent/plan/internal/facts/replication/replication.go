@@ -47,7 +47,7 @@ func standsIn(c *facts.Cluster, n upgrade.Node) bool {
 		return false
 	}
 	// Lag only keeps it in the set. If lag also brought it back, the set would flap.
-	confirms := slices.Contains(c.PrimaryService().Instance.SyncOf, c.ServiceOn(n).Address)
+	confirms := slices.Contains(c.PrimaryService().LastKnown().SyncOf, c.ServiceOn(n).Address)
 	return CaughtUpReplicas(c) < needed && (confirms || ConfirmingReplicas(c) < needed)
 }
 
@@ -67,8 +67,8 @@ func UnchangedSyncSetting(c *facts.Cluster, node model.NodeID, service string) *
 	if !primary.Traits.Can(model.OpSync) {
 		return nil
 	}
-	if primary.Instance.Unobservable == "" {
-		setting.Replicas = primary.Instance.SyncReplicas
+	if primary.LastKnown().Unobservable == "" {
+		setting.Replicas = primary.LastKnown().SyncReplicas
 	}
 	return setting
 }
@@ -76,11 +76,11 @@ func UnchangedSyncSetting(c *facts.Cluster, node model.NodeID, service string) *
 // ConfirmingReplicas counts the replicas that can confirm the primary's writes. A replica whose
 // agent alone is unreachable still can; if its host is down, the primary soon stops listing it.
 func ConfirmingReplicas(c *facts.Cluster) int {
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	return facts.Tally(c.Serving, func(n upgrade.Node) bool {
 		svc := c.ServiceOn(n)
-		streaming := svc.Instance.Streaming || !n.View.Reachable || svc.Instance.Unobservable != ""
-		connected := IsConnected(c, n) || primary.Unobservable != "" && svc.Instance.Healthy
+		streaming := svc.LastKnown().Streaming || !n.View.Reachable || svc.LastKnown().Unobservable != ""
+		connected := IsConnected(c, n) || primary.Unobservable != "" && svc.LastKnown().Healthy
 		return !n.Primary && n.Settings.Synchronous() && connected && streaming &&
 			c.UnreachableFor(n) < c.LeaseTTL().Std()
 	})
@@ -98,7 +98,7 @@ func caughtUpExcept(c *facts.Cluster, except model.NodeID) int {
 
 // IsCaughtUp reports whether n is a replica that keeps up with the primary.
 func IsCaughtUp(c *facts.Cluster, n upgrade.Node) bool {
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return false // the primary's position is only a lower bound
 	}
@@ -106,7 +106,7 @@ func IsCaughtUp(c *facts.Cluster, n upgrade.Node) bool {
 	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
 		needed = w.Previous
 	}
-	in := c.ServiceOn(n).Instance
+	in := c.ServiceOn(n).LastKnown()
 	return !n.Primary && n.View.Reachable && in.Streaming && in.History == primary.History && in.Position >= needed
 }
 
@@ -123,7 +123,7 @@ func isSynchronous(c *facts.Cluster, n upgrade.Node) bool {
 // WhyAllCopiesNeeded returns why no replica may be removed now, or "". While the primary is
 // unavailable, any replica may have the last copy of an acknowledged write.
 func WhyAllCopiesNeeded(c *facts.Cluster) string {
-	primary := c.PrimaryService().Instance
+	primary := c.PrimaryService().LastKnown()
 	switch {
 	case c.State.Primary.Epoch == 0:
 	case !c.PrimaryReachable() || !primary.Initialised:
@@ -149,7 +149,7 @@ func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
 		switch {
 		case other.Primary:
-		case ok && other.View.Reachable && svc.Instance.Streaming &&
+		case ok && other.View.Reachable && svc.LastKnown().Streaming &&
 			upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
 			return ""
 		case why == "":
@@ -180,7 +180,7 @@ func WhyCopyNeeded(c *facts.Cluster, n upgrade.Node) string {
 
 // IsConnected reports whether the primary last listed a service of n among its replicas.
 func IsConnected(c *facts.Cluster, n upgrade.Node) bool {
-	replicas := c.PrimaryService().Instance.Replicas
+	replicas := c.PrimaryService().LastKnown().Replicas
 	return slices.ContainsFunc(n.Member.Services, func(svc model.Service) bool {
 		return slices.Contains(replicas, svc.Address)
 	})

@@ -49,9 +49,9 @@ func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why s
 		return to, "the primary is unreachable", false
 	}
 	to, why, ok = Best(c, target)
-	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
+	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.LastKnown().Writable {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
-			strings.Join(svc.Instance.Unreplicated, ", "), to.Name()), false
+			strings.Join(svc.LastKnown().Unreplicated, ", "), to.Name()), false
 	}
 	return to, why, ok
 }
@@ -75,7 +75,7 @@ func ForRequest(c *facts.Cluster, named model.NodeID) (model.NodeID, string) {
 	switch {
 	case health.RoleChange(c) != "":
 		return "", "a " + health.RoleChange(c) + " is in progress"
-	case !c.PrimaryReachable() || !primary.Instance.Writable:
+	case !c.PrimaryReachable() || !primary.LastKnown().Writable:
 		return "", "the primary is unreachable or not accepting writes"
 	case named != "" && !member:
 		return "", "the switchover candidate has left the cluster"
@@ -109,9 +109,9 @@ func SwitchoverJustFailed(c *facts.Cluster, nodes ...model.NodeID) bool {
 func StandingBlocker(c *facts.Cluster, id model.NodeID) string {
 	node := c.View.Nodes[id]
 	svc, _ := node.Status.Service(c.State.Primary.Slot)
-	for _, why := range svc.Instance.Blockers {
-		if node.Reachable && slices.Contains(svc.Instance.Warnings, why) &&
-			svc.Instance.Healthy && c.PrimaryService().Instance.Healthy {
+	for _, why := range svc.LastKnown().Blockers {
+		if node.Reachable && slices.Contains(svc.LastKnown().Warnings, why) &&
+			svc.LastKnown().Healthy && c.PrimaryService().LastKnown().Healthy {
 			return "on " + c.Name(id) + ", " + why
 		}
 	}
@@ -123,7 +123,7 @@ func StandingBlocker(c *facts.Cluster, id model.NodeID) string {
 // restart before its archive backlog is cleared. A primary that rejects writes is exempt.
 func WhySwitchoverBlocksCommits(c *facts.Cluster, to model.NodeID) string {
 	primary := c.PrimaryService()
-	in := primary.Instance
+	in := primary.LastKnown()
 	if why := whyZonesBlockCommits(c, to); why != "" && in.Refuses == "" {
 		return why
 	}
@@ -200,7 +200,7 @@ func whyRejected(c *facts.Cluster, id model.NodeID) string {
 // "". Each attempt interrupts writes, and another candidate gets its turn first.
 func whyNotRetried(c *facts.Cluster, id model.NodeID) string {
 	aborted := c.Steps.AbortedFences(c.Now.Add(-health.CrashWindow))
-	if len(aborted) == 0 || c.PrimaryService().Instance.Refuses != "" {
+	if len(aborted) == 0 || c.PrimaryService().LastKnown().Refuses != "" {
 		return ""
 	}
 	last, delay := aborted.Last(), facts.ReportGrace<<min(2*(len(aborted)-1), 6)
@@ -271,7 +271,7 @@ func syncReplicasAfter(c *facts.Cluster, to model.NodeID, v model.View) (count i
 	}
 	for id, n := range v.Nodes { // the primary's report describes another set of replicas
 		svc, _ := n.Status.Service(c.State.Primary.Slot)
-		if id != to && n.Reachable && svc.Instance.Streaming && !n.Stalled() && c.SettingsUnder(to, id).Synchronous() {
+		if id != to && n.Reachable && svc.LastKnown().Streaming && !n.Stalled() && c.SettingsUnder(to, id).Synchronous() {
 			count++
 		}
 	}
@@ -281,7 +281,7 @@ func syncReplicasAfter(c *facts.Cluster, to model.NodeID, v model.View) (count i
 // whyZonesBlockCommits returns why too few replicas in other zones would confirm the commits of to,
 // even with the current primary as one of them, or "".
 func whyZonesBlockCommits(c *facts.Cluster, to model.NodeID) string {
-	if !c.SyncsAcrossZones(to) || !c.PrimaryService().Instance.Writable {
+	if !c.SyncsAcrossZones(to) || !c.PrimaryService().LastKnown().Writable {
 		return ""
 	}
 	left := syncReplicasAfter(c, to, c.View) + layout.Number(c.SettingsUnder(to, c.State.Primary.Node).Synchronous())

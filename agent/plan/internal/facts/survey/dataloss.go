@@ -60,7 +60,7 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 // Steps cannot show that, because servers also start at boot, by Restart= and by hand.
 func (e Election) KeptRunning(id model.NodeID) bool {
 	svc, _ := e.c.View.Nodes[id].Status.Service(e.f.Slot)
-	return svc.Instance.Running && slices.ContainsFunc(e.c.State.Members[e.f.From].Services, func(old model.Service) bool {
+	return svc.LastKnown().Running && slices.ContainsFunc(e.c.State.Members[e.f.From].Services, func(old model.Service) bool {
 		if svc.StreamedFrom == nil { // an older agent
 			return e.c.Steps.ConnectedProcessTo(id, e.f.Slot, old.Address)
 		}

@@ -50,7 +50,7 @@ func (e Election) Verdict() election.Verdict {
 
 // decide holds the election without the answer of the node except.
 func (e Election) decide(except model.NodeID) election.Verdict {
-	c, last := e.c, e.c.PrimaryService().Instance
+	c, last := e.c, e.c.PrimaryService().LastKnown()
 	evidence, policy := election.Evidence{Reached: positions.Reached(c)}, positions.ElectionPolicy(c)
 	for _, h := range e.Answers {
 		if n, ok := c.Node(h.Node); ok && h.Node != except {
@@ -89,7 +89,7 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 // primaryHead returns the last known position of the primary's data in its history, or 0. A server
 // that is loading reports none, and neither does a stopped or hung one after its agent's restart.
 func primaryHead(c *facts.Cluster) uint64 {
-	p, in := c.State.Primary, c.PrimaryService().Instance
+	p, in := c.State.Primary, c.PrimaryService().LastKnown()
 	mayHaveData := in.Initialised || !c.View.Nodes[p.Node].Known
 	at, _ := c.Steps.ElectedAt()
 	elected := model.Written{Epoch: p.Epoch, History: at.History, Position: at.Position}
@@ -161,7 +161,7 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	})
 	return !behind && slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		n, _ := e.c.Node(o.Node)
-		wasReplica := e.c.ServiceOn(n).Instance.Role != model.RolePrimary && !e.c.Steps.MayHaveOwnHistory(o.Node)
+		wasReplica := e.c.ServiceOn(n).LastKnown().Role != model.RolePrimary && !e.c.Steps.MayHaveOwnHistory(o.Node)
 		followed := e.KeptRunning(o.Node) || onlyOne && wasReplica
 		return o.History == h.History && e.promotedByHand(o) == "" && (o.Node == last.Node || last.Node == e.f.From && followed)
 	})
@@ -207,7 +207,7 @@ func (e Election) promotedByHand(h model.Held) string {
 func (e Election) isReloading(n upgrade.Node, h model.Held) bool {
 	svc := e.c.ServiceOn(n)
 	return h.History != "" && len(h.Blockers) == 0 && !svc.Traits.TellsDown &&
-		n.View.Reachable && svc.Instance.Running && facts.IsLoading(svc.Instance)
+		n.View.Reachable && svc.LastKnown().Running && facts.IsLoading(svc.LastKnown())
 }
 
 // MayWinAfterReload reports whether n might beat best once it has loaded its data again.

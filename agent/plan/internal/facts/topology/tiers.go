@@ -39,7 +39,7 @@ func UncoveredService(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) s
 					continue
 				}
 				status, _ := other.View.Status.Service(peer.Slot)
-				group := status.Instance.Group
+				group := status.LastKnown().Group
 				zonesByGroup[group] = append(zonesByGroup[group], other.Member.Zone)
 				maxDown = max(maxDown, status.Traits.MaxDownPerGroup)
 			}
@@ -50,8 +50,8 @@ func UncoveredService(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) s
 				(len(zones) <= maxDown || len(slices.Compact(zones)) == 1 && zones[0] != n.Member.Zone)
 		}
 		own, _ := n.View.Status.Service(svc.Slot)
-		groups := []string{own.Instance.Group}
-		if own.Instance.Group == "" {
+		groups := []string{own.LastKnown().Group}
+		if own.LastKnown().Group == "" {
 			groups = slices.Collect(maps.Keys(zonesByGroup))
 		}
 		if len(zonesByGroup) == 0 || slices.ContainsFunc(groups, tooSmall) {
@@ -70,15 +70,15 @@ func UnknownGroup(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) strin
 	}
 	grouped, firstTierUp := map[string]bool{}, false
 	for node, svc := range facts.Services(c.Nodes) {
-		grouped[svc.Tier] = grouped[svc.Tier] || svc.Instance.Group != ""
-		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.Instance.Healthy
+		grouped[svc.Tier] = grouped[svc.Tier] || svc.LastKnown().Group != ""
+		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.LastKnown().Healthy
 	}
 	for _, own := range n.Member.Services {
 		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {
 			continue
 		}
 		for other, svc := range facts.Services(others) {
-			if svc.Tier == own.Tier && svc.Instance.Group == "" {
+			if svc.Tier == own.Tier && svc.LastKnown().Group == "" {
 				return other.Name()
 			}
 		}
@@ -92,12 +92,12 @@ func ImportanceOf(c *facts.Cluster, n upgrade.Node) (importance Importance, why 
 		return Redundant, ""
 	}
 	for _, svc := range n.View.Status.Services {
-		group := svc.Instance.Group
+		group := svc.LastKnown().Group
 		peers, sizes := 0, map[string]int{group: 0}
 		for other, peer := range facts.Services(c.Serving) {
 			if other.ID() != n.ID() && peer.Tier == svc.Tier {
 				peers++
-				sizes[peer.Instance.Group]++
+				sizes[peer.LastKnown().Group]++
 			}
 		}
 		switch {

@@ -49,7 +49,7 @@ func WhyNotSettled(c *facts.Cluster) string {
 		return p.Problem()
 	}
 	for _, p := range c.Placed {
-		switch m := p.Status.Instance.Membership; {
+		switch m := p.Status.LastKnown().Membership; {
 		case !p.Runs() || m.Current(c.State.Topology.Generation):
 		case p.Needs(c.State.Topology) == "":
 			return p.Name() +
@@ -122,12 +122,12 @@ func IsStalledClient(c *facts.Cluster, p facts.Placed) bool {
 // or the connections that p accepts, or "". Saturation that p's drain has caused does not count,
 // or p would be drained again and again.
 func WhyClientsMustStay(c *facts.Cluster, p facts.Placed) (why string) {
-	own := p.Status.Instance
+	own := p.Status.LastKnown()
 	if !p.Traits.Clients || own.ReadOnly != "" {
 		return ""
 	}
 	for _, o := range c.Placed {
-		switch in := o.Status.Instance; {
+		switch in := o.Status.LastKnown(); {
 		case o.ID == p.ID || o.Role != p.Role || !o.Runs() || !o.Healthy():
 		case in.ReadOnly == "" && (in.Saturated == "" || own.Saturated != "" || own.Drained):
 			return ""
@@ -145,9 +145,9 @@ func RestartAdmits(c *facts.Cluster, p, o facts.Placed) bool {
 	if p.Needs(c.State.Topology) != model.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
 		return false
 	}
-	empty := !o.Status.Instance.Initialised
+	empty := !o.Status.LastKnown().Initialised
 	uninstalled := o.Status.Selected.Version == "" && p.Status.Selected.Version != ""
-	if o.Role == p.Role && o.IsStopped() && (uninstalled || len(o.Status.Instance.Blockers) > 0) {
+	if o.Role == p.Role && o.IsStopped() && (uninstalled || len(o.Status.LastKnown().Blockers) > 0) {
 		return false // p would not work again until o has started
 	}
 	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
