@@ -60,9 +60,10 @@ func (e Election) decide(except model.NodeID) election.Verdict {
 	policy.Named, policy.Consent = e.f.To, e.f.By != ""
 	policy.Head = primaryHead(c)
 	v := election.Decide(evidence, policy)
-	// Another attempt with the old primary is better than waiting for consent to lose its writes.
+	// Another attempt with the old primary is better than waiting for consent to lose its writes,
+	// even if it would reject new ones: once it is promoted, the replicas can catch up.
 	failed := c.Steps.PromotionFailures(e.f.From)
-	if v.Lag > 0 && c.PrimaryReachable() && last.Running && last.Refuses == "" && len(failed) > 0 {
+	if v.Lag > 0 && c.PrimaryReachable() && last.Running && len(failed) > 0 {
 		policy.Named = e.f.From
 		switch again, pause := election.Decide(evidence, policy), facts.Backoff(len(failed)-1); {
 		case again.Outcome != election.Promote:
