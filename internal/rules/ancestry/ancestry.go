@@ -5,6 +5,7 @@ package ancestry
 
 import (
 	"math"
+	"slices"
 
 	"ferryman/model"
 )
@@ -131,10 +132,30 @@ func lineage(steps []model.Step, c Copy) []extent {
 		if st.Op != model.OpPromote || !st.Outcome.Done() || st.Outcome.Result.History != child.history {
 			continue
 		}
-		from, to := st.Args.Place(), st.Outcome.Result.Place()
+		from, to := origin(steps, i), st.Outcome.Result.Place()
 		if from.History != "" && from.History != to.History && from.Position <= to.Position {
 			all = append(all, extent{from.History, min(child.least, from.Position), min(child.most, to.Position)})
 		}
 	}
 	return all
+}
+
+// origin returns the place for which the promotion steps[i] was planned. That of a switchover names
+// none, because the candidate has just verified that it has reached the old primary's final place.
+func origin(steps []model.Step, i int) model.Place {
+	promotion := &steps[i]
+	if promotion.Args.History != "" {
+		return promotion.Args.Place()
+	}
+	for _, st := range slices.Backward(steps[:i]) {
+		switch {
+		case st.Node != promotion.Node || st.Service != promotion.Service:
+		case st.Op == model.OpPromote && !st.Outcome.Done():
+		case st.Op == model.OpVerify && st.Rule == model.RulePrimary && st.Outcome.Done():
+			return st.Args.Place()
+		default:
+			return model.Place{}
+		}
+	}
+	return model.Place{}
 }

@@ -22,6 +22,8 @@ func promotion(from, to Copy, status model.OutcomeStatus) model.Step {
 }
 
 func TestCompare(t *testing.T) {
+	verified := model.Step{Op: model.OpVerify, Rule: model.RulePrimary, Args: model.Args{History: "c", Position: 400},
+		Outcome: &model.Outcome{Status: model.StatusDone}}
 	steps := []model.Step{
 		promotion(at("a", 100), at("b", 110), model.StatusDone),
 		promotion(at("b", 150), at("b", 150), model.StatusDone),
@@ -30,6 +32,13 @@ func TestCompare(t *testing.T) {
 		promotion(at("c", 300), at("renumbered", 0), model.StatusDone),
 		promotion(at("c", 300), at("failed", 300), model.StatusFailed),
 		promotion(Copy{}, at("restored", 50), model.StatusDone),
+		verified,
+		{Op: model.OpFollow, Node: "another"},
+		promotion(Copy{}, Copy{}, model.StatusTimedOut),
+		promotion(Copy{}, at("switched", 410), model.StatusDone),
+		verified,
+		{Op: model.OpStart},
+		promotion(Copy{}, at("restarted", 410), model.StatusDone),
 		{Op: model.OpPromote, Args: model.Args{History: "c", Position: 300}},
 	}
 	mirrored := map[Relation]Relation{Equal: Equal, Ahead: Behind, Behind: Ahead, Diverged: Diverged}
@@ -58,6 +67,8 @@ func TestCompare(t *testing.T) {
 		{"grandparent has passed the first promotion", at("a", 150), at("c", 220), Diverged},
 		{"siblings", at("sibling", 95), at("c", 220), Diverged},
 		{"sibling without writes", at("sibling", 90), at("c", 220), Behind},
+		{"switchover", at("c", 400), at("switched", 500), Behind},
+		{"restart after the verification", at("c", 400), at("restarted", 500), Unknown},
 		{"renumbered", at("c", 0), at("renumbered", 500), Unknown},
 		{"failed promotion", at("c", 250), at("failed", 500), Unknown},
 		{"restored", at("a", 10), at("restored", 500), Unknown},
