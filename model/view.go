@@ -3,6 +3,7 @@ package model
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -189,8 +190,20 @@ type Wait struct {
 	Rule Rule   `json:"rule"`
 	Code string `json:"code"` // short and stable, for metrics and tests
 	Node NodeID `json:"node,omitempty"`
-	// Reason is a message for the operator, with a remedy if there is one.
+	// Reason is a message for the operator. It ends with the text of Remedy.
 	Reason string `json:"reason"`
+	// Remedy is what an operator can do to end the wait. Leaders before 0.6 leave it empty.
+	Remedy Remedy `json:"remedy,omitzero"`
+}
+
+// Cause returns the reason without the text of the remedy.
+func (w Wait) Cause() string { return strings.TrimSuffix(w.Reason, w.Remedy.String()) }
+
+// With returns a copy of w that also offers the given alternatives.
+func (w Wait) With(remedies ...Remedy) *Wait {
+	remedy := w.Remedy.Or(remedies...)
+	w.Reason, w.Remedy = w.Cause()+remedy.String(), remedy
+	return &w
 }
 
 // Decision is the planner's output. A decision without actions always has a Wait.

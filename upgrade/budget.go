@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -44,9 +45,10 @@ func Room(s model.State, taken map[model.NodeID]bool, id model.NodeID) Gate {
 				"down in only one zone at a time", b.Name, b.Zone)
 		}
 	}
-	if max := s.Policy().MaxUnavailable; len(others) >= max {
+	if len(others) >= max(1, s.Policy().MaxUnavailable) {
 		return Closed("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
-			"rollout.maxUnavailable; waiting for %s to return (if its host is lost, remove the node with `ferryman leave`)", len(others), strings.Join(others, " or "))
+			"rollout.maxUnavailable", len(others)).With(remedy.Wait("wait for "+strings.Join(others, " or ")+" to return"),
+			remedy.Leave(others[0]).If("the host of "+others[0]+" is lost"))
 	}
 	return Gate{}
 }
@@ -58,7 +60,7 @@ func twoZones(a, b model.Member) bool { return a.Zone != "" && b.Zone != "" && a
 // updates stays within the limit. For agent updates only agents count: restarting an agent leaves
 // its database running, and a broken database must not block the update of its agent.
 func Budget(max int, part model.Part, nodes []Node, passages map[model.NodeID]model.Passage, id model.NodeID) Gate {
-	down, self, first := 0, false, ""
+	down, self, first, recovery := 0, false, "", model.Remedy{}
 	for _, n := range nodes {
 		why := n.Down
 		if part == model.PartAgents && n.View.Reachable && n.Member.Want == model.WantActive {
@@ -71,14 +73,15 @@ func Budget(max int, part model.Part, nodes []Node, passages map[model.NodeID]mo
 		case n.ID() == id:
 			self = why != "" && (part == model.PartAgents || !n.HasLiveCopy(true))
 		case why != "":
-			down++
-			first = cmp.Or(first, "("+n.Name()+": "+why+")"+n.Remedy())
+			if down++; down == 1 {
+				first, recovery = n.Name()+": "+why, n.Recovery()
+			}
 		}
 	}
 	if self && len(passages) < max || down+1 <= max {
 		return Gate{}
 	}
-	return Closed("budget", "maxUnavailable is %d, and %d node(s) are already unavailable %s", max, down, first)
+	return Closed("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first).With(recovery)
 }
 
 // Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
@@ -90,8 +93,8 @@ func Settled(policy model.Policy, nodes []Node, n Node, now time.Time) (model.No
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), Closed("min-healthy", "%s will be updated after %s has been healthy for %s%s%s",
-				n.Name(), o.Name(), policy.MinHealthy, Detail(o.Down), o.Remedy())
+			return o.ID(), Closed("min-healthy", "%s will be updated after %s has been healthy for %s%s",
+				n.Name(), o.Name(), policy.MinHealthy, Detail(o.Down)).With(o.Recovery())
 		}
 	}
 	return "", Gate{}
@@ -106,7 +109,7 @@ func Apart(nodes []Node, n Node) Gate {
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
 			return Closed("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
-				"zone %s is unavailable%s%s", o.Name(), o.Member.Zone, Detail(o.Down), o.Remedy())
+				"zone %s is unavailable%s", o.Name(), o.Member.Zone, Detail(o.Down)).With(o.Recovery())
 		}
 	}
 	return Gate{}
@@ -143,12 +146,12 @@ func inGroup(nodes []Node, n Node, s model.ServiceStatus) Gate {
 		}
 	}
 	if down == 0 && !others {
-		return Closed("group", "%s has the only copy of the data of group %s; start another member of that group",
-			n.Name(), s.LastKnown().Group)
+		return Closed("group", "%s has the only copy of the data of group %s", n.Name(), s.LastKnown().Group).
+			With(remedy.AddNode("start another member of that group"))
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return Closed("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s); "+
-			"start or repair that service", first, n.Name(), s.LastKnown().Group)
+		return Closed("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s)",
+			first, n.Name(), s.LastKnown().Group).With(remedy.Repair("", "start or repair that service"))
 	}
 	return Gate{}
 }

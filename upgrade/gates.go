@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -12,6 +13,8 @@ import (
 // are short and stable.
 type Gate struct {
 	Code, Reason string
+	// Remedy is what an operator can do to open the gate. Reason ends with its text.
+	Remedy model.Remedy
 }
 
 // Open reports whether the action is allowed.
@@ -19,7 +22,27 @@ func (g Gate) Open() bool { return g.Code == "" }
 
 // Closed returns a gate that refuses the action.
 func Closed(code, format string, args ...any) Gate {
-	return Gate{code, fmt.Sprintf(format, args...)}
+	return Gate{Code: code, Reason: fmt.Sprintf(format, args...)}
+}
+
+// With returns a copy of the closed gate g that also offers the given alternatives.
+func (g Gate) With(remedies ...model.Remedy) Gate {
+	w := model.Wait{Reason: g.Reason, Remedy: g.Remedy}.With(remedies...)
+	return Gate{g.Code, w.Reason, w.Remedy}
+}
+
+// Prefixed returns a copy of the closed gate g whose reason begins with the formatted text.
+func (g Gate) Prefixed(format string, args ...any) Gate {
+	g.Reason = fmt.Sprintf(format, args...) + g.Reason
+	return g
+}
+
+// Wait returns g as a wait that concerns node, or nil if g is open.
+func (g Gate) Wait(node model.NodeID) *model.Wait {
+	if g.Open() {
+		return nil
+	}
+	return &model.Wait{Code: g.Code, Node: node, Reason: g.Reason, Remedy: g.Remedy}
 }
 
 // Paused returns a closed gate if a pause holds the part. A rollback that an operator requested
@@ -28,9 +51,10 @@ func Paused(s model.State, pp model.PartProgress) Gate {
 	holds := func(since time.Time) bool { return pp.Status != model.PartReverting || !pp.Requested.After(since) }
 	switch {
 	case s.Paused != nil && holds(s.Paused.At):
-		return Closed("paused", "the rollout is paused by %s; run `ferryman rollout resume` to continue", s.Paused.By)
+		return Closed("paused", "the rollout is paused by %s", s.Paused.By).With(remedy.Run(model.RequestResume).To("continue"))
 	case s.Accepted != nil && s.Accepted.Document.Paused && holds(s.Accepted.At):
-		return Closed("paused", "the rollout is paused by the desired state; publish one without `paused: true`")
+		return Closed("paused", "the rollout is paused by the desired state").
+			With(remedy.Set("paused", "false", "publish one without `paused: true`"))
 	}
 	return Gate{}
 }
@@ -72,16 +96,16 @@ func bakeGate(policy model.Policy, part model.Part, pp model.PartProgress, nodes
 	if policy.Canary == nil || policy.Bake == 0 || pp.Continue || len(pp.Carried) < *policy.Canary {
 		return Gate{}
 	}
+	skip := remedy.Run(model.RequestContinue).To("skip the wait")
 	for _, c := range pp.Carried[:*policy.Canary] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
-			return Closed("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
-				"run `ferryman rollout continue` to skip the wait",
-				rest.Round(time.Second))
+			return Closed("bake", "the rollout is observing the canary node for another %s (rollout.bake)",
+				rest.Round(time.Second)).With(skip)
 		}
 		for _, n := range nodes {
 			if n.ID() == c.Node && (n.Slot == "" || n.Slot == c.Service) && !n.HealthyFor(part, policy.Bake, now) {
-				return Closed("bake", "waiting until the canary %s has been healthy for %s%s; "+
-					"run `ferryman rollout continue` to skip the wait", n.Name(), policy.Bake, Detail(n.Down))
+				return Closed("bake", "waiting until the canary %s has been healthy for %s%s",
+					n.Name(), policy.Bake, Detail(n.Down)).With(skip)
 			}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -69,22 +70,25 @@ func (n Node) ID() model.NodeID { return n.Member.ID }
 // Name returns the member's name.
 func (n Node) Name() string { return n.Member.Name }
 
-// Remedy returns how an operator can make n available, as the end of a message. It returns "" if n
-// is available or if Ferryman is restarting it.
-func (n Node) Remedy() string {
-	remedy := "; repair " + n.Name()
+// Remedy returns the text of Recovery, as the end of a message.
+func (n Node) Remedy() string { return n.Recovery().String() }
+
+// Recovery returns how an operator can make n available, or do without it. It is empty if n is
+// available or if Ferryman is restarting it.
+func (n Node) Recovery() model.Remedy {
+	recovery := remedy.Repair(n.Name(), "repair "+n.Name())
 	switch {
 	case n.Down == "" || n.Carried && n.View.Reachable:
-		return ""
+		return model.Remedy{}
 	case n.Member.Want == model.WantMaintenance:
-		return "; start the agent on " + n.Name() + " when its maintenance is finished"
+		return remedy.Manual(model.ActionBringBack, n.Name(), "start the agent on "+n.Name()+" when its maintenance is finished")
 	case !n.View.Reachable:
-		remedy = "; bring " + n.Name() + " back"
+		recovery = remedy.BringBack(n.Name())
 	}
 	if n.Primary || n.Member.Want == model.WantLeaving {
-		return remedy
+		return recovery
 	}
-	return remedy + ", or remove it with `ferryman leave " + n.Name() + "`"
+	return recovery.Or(remedy.Leave(n.Name()).To("remove it"))
 }
 
 // HasLiveCopy reports whether a database on n is replicating, writable or unobservable, or, with

@@ -113,7 +113,7 @@ func TestRolloutWaitMessagesNameTheRemedy(t *testing.T) {
 		x          *sit
 		code, want string
 	}{
-		"budget used by an unreachable node":      {preflightedUpgrade(3).silent("n3", time.Second), "budget", "bring n3 back, or remove it with `ferryman leave n3`"},
+		"budget used by an unreachable node":      {preflightedUpgrade(3).silent("n3", time.Second), "budget", "bring n3 back, or run `ferryman leave n3`"},
 		"budget used by an unhealthy node":        {preflightedUpgrade(3).runs("n3", "2").instance("n3", notStreaming), "budget", "repair n3"},
 		"budget used by a node in maintenance":    {preflightedUpgrade(3).member("n3", maintenance(time.Minute)), "budget", "start the agent on n3"},
 		"a node is unreachable before its update": {preflightedUpgrade(3).silent("n3", time.Second), "unreachable", "bring n3 back"},

@@ -58,7 +58,8 @@ var folders = []struct {
 	{"internal/dbca", []string{"model"}},
 	{"internal/host/hostname", []string{"internal/wait"}},
 	{"internal/engines/handback", nil},
-	{"internal/rules/operation", []string{"model"}},
+	{"internal/rules/remedy", []string{"model"}},
+	{"internal/rules/operation", []string{"model", "internal/rules/remedy"}},
 	{"internal/text/redact", []string{"model"}},
 	{"internal/host/dirwatch", nil},
 	{"internal/host/settle", []string{"model", "internal/host/dirwatch"}},
@@ -252,8 +253,8 @@ var folders = []struct {
 	{"systemd/fake", []string{"systemd"}},
 
 	{"internal/rules/ancestry", []string{"model"}},
-	{"internal/rules/election", []string{"model"}},
-	{"upgrade", []string{"model", "internal/rules/election"}},
+	{"internal/rules/election", []string{"model", "internal/rules/remedy"}},
+	{"upgrade", []string{"model", "internal/rules/election", "internal/rules/remedy"}},
 	{"upgrade/install", []string{"model", "internal/wait"}},
 	{"upgrade/install/fake", []string{"model", "upgrade/install", "internal/wait"}},
 
@@ -561,7 +562,7 @@ var (
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
-		"internal/rules/ancestry", "internal/rules/operation",
+		"internal/rules/ancestry", "internal/rules/operation", "internal/rules/remedy",
 		states + "txn", states + "primary", states + "backups", states + "major", states + "rollout",
 		states + "standby", states + "topology", states + "document", states + "majorundo", states + "members",
 		states + "noderequests", states + "steps", topics + "health", topics + "topology", topics + "positions",
@@ -670,6 +671,9 @@ func TestFoldersImportDownwards(t *testing.T) {
 		may[row.folder] = row.may
 		if !slices.Contains(pureFolders, row.folder) {
 			may[row.folder] = slices.Concat(row.may, osHelpers)
+		}
+		if strings.HasPrefix(row.folder, "agent/plan") { // any part of the planner can build a wait
+			may[row.folder] = slices.Concat(may[row.folder], []string{"internal/rules/remedy"})
 		}
 	}
 	seen := map[string]bool{}
