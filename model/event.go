@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -22,8 +23,10 @@ type Event struct {
 	// Epoch is the primary's epoch at the time.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Loss identifies the lost writes of an EventDataLoss. It requires FormatControls.
-	Loss Loss   `json:"loss,omitzero"`
-	Text string `json:"text"`
+	Loss Loss `json:"loss,omitzero"`
+	// Kept is what the failover of an EventPrimaryChosen has kept. It requires FormatConsents.
+	Kept KeptWrites `json:"kept,omitzero"`
+	Text string     `json:"text"`
 	// Bad marks an event that needs an operator's attention.
 	Bad bool `json:"bad,omitempty"`
 	// Count is the number of similar events, from First to Time, that this one stands for. It is
@@ -41,6 +44,40 @@ type Loss struct {
 	Held Place `json:"held"`
 	// Kept is the position from which the primary continued, if it is known.
 	Kept Place `json:"kept,omitzero"`
+}
+
+// KeptWrites states that a failover has kept every synchronous commit of a history.
+type KeptWrites struct {
+	History string `json:"history"`
+	// DeclaredDead reports that an operator's word stood in for the fence, so that the statement
+	// holds only if the old primary was really down.
+	DeclaredDead bool `json:"declaredDead,omitempty"`
+}
+
+// Proven reports whether k states anything.
+func (k KeptWrites) Proven() bool { return k.History != "" }
+
+// String returns the statement. Below FormatConsents, an event has only this text, at its end.
+func (k KeptWrites) String() string {
+	text := "every synchronous commit on " + HistoryText(k.History) + " is on the new primary"
+	if k.DeclaredDead {
+		return "if the old primary is really down, " + text
+	}
+	return text
+}
+
+// KeptByFailover returns the statement that the failover to epoch has kept the synchronous commits
+// of history, or the zero value if the event log has none.
+func (s State) KeptByFailover(epoch uint64, history string) KeptWrites {
+	for _, e := range s.Events {
+		if e.Code != EventPrimaryChosen || e.Epoch != epoch {
+			continue
+		}
+		if kept := cmp.Or(e.Kept, legacyKeptWrites(e, history)); kept.History == history {
+			return kept
+		}
+	}
+	return KeptWrites{}
 }
 
 // ReportsDataLoss reports whether the event says that writes are, or may be, lost. The text of such

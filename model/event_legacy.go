@@ -7,9 +7,18 @@ import (
 )
 
 // This is the only code that reads an event's text. It serves events that lack structured fields:
-// those stored by older agents, and losses reported before the state reached FormatControls.
+// those stored by older agents, and those recorded before the state's format had the field.
 
 func legacyDataLoss(e Event) bool { return strings.Contains(e.Text, "MISSING") }
+
+// legacyKeptWrites returns Event.Kept for a failover that was committed before FormatConsents.
+func legacyKeptWrites(e Event, history string) KeptWrites {
+	rest, ok := strings.CutSuffix(e.Text, "every synchronous commit on "+HistoryText(history)+" is on the new primary")
+	if !ok {
+		return KeptWrites{}
+	}
+	return KeptWrites{History: history, DeclaredDead: strings.HasSuffix(rest, "if the old primary is really down, ")}
+}
 
 // legacyMemberName returns the name with which older agents began a "member" event.
 func legacyMemberName(e Event) string {

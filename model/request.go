@@ -69,4 +69,15 @@ type Request struct {
 	Turn TurnRequest `json:"turn,omitzero"`
 	// CA accompanies the requests about the database CA.
 	CA CARequest `json:"ca,omitzero"`
+
+	// The leader judges a request by the next three fields in any state format, but only
+	// FormatConsents replicates them.
+
+	// Epoch is the primary's epoch that the sender saw. Unless it is zero, the request is refused in
+	// any other epoch.
+	Epoch uint64 `json:"epoch,omitempty"`
+	// Consent names the costs that the sender accepts; see Consents.
+	Consent Consent `json:"consent,omitempty"`
+	// HandBack marks a RequestUnmanage or RequestFreeze as part of `ferryman hand-back`.
+	HandBack bool `json:"handBack,omitempty"`
 }

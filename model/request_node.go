@@ -32,6 +32,8 @@ type NodeRequest struct {
 	FirstStep uint64 `json:"firstStep"`
 	// Slot, if set, limits the request to one of the node's services.
 	Slot string `json:"slot,omitempty"`
+	// Consent is that of the request. It requires FormatConsents.
+	Consent Consent `json:"consent,omitempty"`
 }
 
 // Command returns "reinit" or "restart", which is also the kind of the request's final event.
@@ -51,6 +53,8 @@ type ScheduledSwitchover struct {
 	To NodeID    `json:"to,omitempty"`
 	At time.Time `json:"at"`
 	By string    `json:"by"`
+	// Consent is that of the request. It requires FormatConsents.
+	Consent Consent `json:"consent,omitempty"`
 }
 
 // ScheduleGrace is how long after its time a scheduled switchover may still begin.

@@ -247,6 +247,8 @@ type Transition struct {
 	// Cause accompanies MoveBeginFailover, and PassedOver MovePrimary. Both require FormatCauses.
 	Cause      FailoverCause `json:"cause,omitempty"`
 	PassedOver NodeID        `json:"passedOver,omitempty"`
+	// Kept accompanies the MovePrimary of a failover. It requires FormatConsents.
+	Kept KeptWrites `json:"kept,omitzero"`
 	// Turn accompanies MoveTurn, and Shutdown MoveShutdown.
 	Turn     TurnPhase     `json:"turn,omitempty"`
 	Shutdown ShutdownPhase `json:"shutdown,omitempty"`

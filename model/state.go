@@ -343,6 +343,8 @@ type Member struct {
 	Foreign bool `json:"foreign,omitempty"`
 	// Crashed is the last Instance.Crashed that an event has reported. It requires FormatHosts.
 	Crashed time.Time `json:"crashed,omitzero"`
+	// Consent is that of the latest request for the node to leave. It requires FormatConsents.
+	Consent Consent `json:"consent,omitempty"`
 }
 
 // Want is a member's intended membership state.
@@ -405,6 +407,8 @@ type Switchover struct {
 	Committed bool   `json:"committed,omitempty"`
 	// Back is why the switchover is being aborted, if it is.
 	Back string `json:"back,omitempty"`
+	// Consent is that of the operator's request. It requires FormatConsents.
+	Consent Consent `json:"consent,omitempty"`
 }
 
 // Quarantine marks a failed release, which is not used until an operator lifts it.
@@ -433,6 +437,8 @@ type Hold struct {
 	At     time.Time `json:"at"`
 	// Until is when it expires; zero means that an operator must end it.
 	Until time.Time `json:"until,omitzero"`
+	// HandBack marks the freeze of `ferryman hand-back`. It requires FormatConsents.
+	HandBack bool `json:"handBack,omitempty"`
 }
 
 // Token admits one new node. Only a hash of its secret is kept.

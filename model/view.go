@@ -84,8 +84,25 @@ type NodeView struct {
 	// StalledSince is when the node's replica stopped receiving data while behind the primary, or
 	// zero if it is not stalled.
 	StalledSince time.Time `json:"stalledSince,omitzero"`
+	// Advanced is when this leader first saw the present positions of the node's services. It is
+	// zero in the report of an older leader.
+	Advanced time.Time `json:"advanced,omitzero"`
 	// Error says why the last call failed.
 	Error string `json:"error,omitempty"`
+}
+
+// Unreachable reports whether the leader has polled the node in vain. A new leader may not have
+// polled it yet.
+func (v NodeView) Unreachable() bool { return !v.Reachable && (v.Known || v.Error != "") }
+
+// AdvancedWith returns the value of Advanced after the node has reported status at the given time.
+func (v NodeView) AdvancedWith(status NodeStatus, at time.Time) time.Time {
+	for _, svc := range status.Services {
+		if before, ok := v.Status.Service(svc.Slot); !ok || before.Instance.Position != svc.Instance.Position {
+			return at
+		}
+	}
+	return v.Advanced
 }
 
 // LastSeen returns when the node's agent last reported or started, or zero.
@@ -103,7 +120,7 @@ const agentRestartTime = 30 * time.Second
 // database update is no such reason, because the agent keeps responding during it.
 func (v View) UnplannedAbsence(s *State, id NodeID, now time.Time) (since time.Time, absent bool) {
 	m, node := s.Members[id], v.Nodes[id]
-	if node.Reachable || !node.Known && node.Error == "" || m.Want == WantLeaving {
+	if !node.Unreachable() || m.Want == WantLeaving {
 		return time.Time{}, false
 	}
 	if since = node.Contact; !node.Known {

@@ -315,9 +315,12 @@ func TestWritesOfAPrimaryThatWasDeclaredDeadAreReported(t *testing.T) {
 			st.Outcome.Result = model.Result{History: "i", Position: 70}
 		}).instance("n1", func(in *instance) { in.History = "i" }).instance("n3", func(in *instance) { in.Position = tt.held })
 		x.s.Primary.Before, x.s.Primary.History = "h", "i"
-		x.s.Events = []model.Event{{Code: model.EventPrimaryChosen, Epoch: 3, Text: d.Moves[0].Reason}}
-		if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "active lost") != tt.lost {
-			t.Errorf("%s: got %q, want a loss = %t", name, got, tt.lost)
+		for _, e := range []model.Event{{Kept: d.Moves[0].Kept}, {Text: d.Moves[0].Reason}} { // the latter of format 5
+			e.Code, e.Epoch = model.EventPrimaryChosen, 3
+			x.s.Events = []model.Event{e}
+			if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "active lost") != tt.lost {
+				t.Errorf("%s, after %+v: got %q, want a loss = %t", name, e, got, tt.lost)
+			}
 		}
 	}
 }

@@ -161,13 +161,14 @@ func (f failover) commit(p *proposal) {
 		passedOver = f.From
 	}
 	var loss string
-	if kept := f.election.KeepsAcknowledgedWrites(winner); kept != "" {
-		evidence = append(evidence, kept)
+	kept := f.election.KeepsAcknowledgedWrites(winner)
+	if kept.Proven() {
+		evidence = append(evidence, kept.String())
 	} else if loss = f.election.DataLoss(winner); loss != "" {
 		evidence = append(evidence, loss)
 	}
 	p.move(model.Transition{
 		Kind: model.MovePrimary, Node: winner, Slot: f.Slot, Epoch: f.c.State.Primary.Epoch + 1,
-		PassedOver: passedOver, Lost: loss != "", Reason: strings.Join(evidence, "; "),
+		PassedOver: passedOver, Kept: kept, Lost: loss != "", Reason: strings.Join(evidence, "; "),
 	})
 }

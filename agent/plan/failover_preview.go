@@ -34,7 +34,7 @@ func PreviewForcedFailover(r model.Report, named model.NodeID) (string, error) {
 	primary := c.PrimaryService().LastKnown()
 	var loss string
 	switch {
-	case e.KeepsAcknowledgedWrites(v.Node) != "":
+	case e.KeepsAcknowledgedWrites(v.Node).Proven():
 		loss = "only writes that no synchronous replica has confirmed"
 	case v.Outcome == election.CatchUp:
 		loss = fmt.Sprintf("every write that neither %s nor %s has received, even if it was acknowledged",

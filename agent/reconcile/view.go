@@ -32,6 +32,7 @@ func updateView(v *model.View, p model.Primary, old model.NodeView, seen statusR
 	}
 	now.HealthySince = healthySince(old, seen)
 	now.Moved, now.StoppedAt, now.TimedOut = lastProgress(old, seen), lastStop(old, seen), lastTimeout(old, seen)
+	now.Advanced = old.AdvancedWith(seen.status, seen.at)
 	v.Written = written(v.Written, p, old, seen)
 	now.StalledSince = stalledSince(old, seen, p, v.Written)
 	switch {

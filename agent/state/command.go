@@ -66,6 +66,9 @@ func Encode(s model.State, c Command) ([]byte, error) {
 			return nil, fmt.Errorf("%s: %w", c.Request.Kind, err)
 		}
 	}
+	if s.Format < model.FormatConsents {
+		c = withoutConsents(c)
+	}
 	if s.Format < model.FormatControls { // older agents reject unknown fields
 		c.Moves = slices.Clone(c.Moves)
 		for i := range c.Moves {
@@ -89,6 +92,23 @@ func Encode(s model.State, c Command) ([]byte, error) {
 		format = max(format, m.Format)
 	}
 	return append([]byte{byte(format)}, data...), nil
+}
+
+// withoutConsents returns c without the fields of FormatConsents that a leader may set in any format.
+func withoutConsents(c Command) Command {
+	c.Moves = slices.Clone(c.Moves)
+	for i := range c.Moves {
+		c.Moves[i].Kept = model.KeptWrites{}
+	}
+	if c.Request != nil {
+		r := *c.Request
+		if r.HandBack {
+			r.Reason = model.HandBackReason
+		}
+		r.Epoch, r.Consent, r.HandBack = 0, "", false
+		c.Request = &r
+	}
+	return c
 }
 
 // ErrUnknownCommand means that a newer agent wrote a Raft log entry or snapshot. The node must

@@ -73,6 +73,24 @@ func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 	}
 }
 
+// A leader judges requests by the fields of FormatConsents in every format.
+func TestConsentsAreEncodedOnlyFromTheirFormat(t *testing.T) {
+	t.Parallel()
+	c := moves(change{Kind: model.MovePrimary, Kept: model.KeptWrites{History: "h"}})
+	c.Request = &model.Request{Kind: model.RequestFreeze, Epoch: 2, Consent: model.ConsentTo(), HandBack: true}
+	for format, want := range map[uint32]bool{model.FormatConsents - 1: false, model.FormatConsents: true} {
+		data, err := state.Encode(model.State{Format: format}, c)
+		for _, field := range []string{`"kept"`, `"epoch":2`, `"consent"`, `"handBack"`} {
+			if err != nil || strings.Contains(string(data), field) != want {
+				t.Errorf("format %d, field %s: %s, %v", format, field, data[1:], err)
+			}
+		}
+		if decoded, err := state.Decode(data); err != nil || !decoded.Request.IsHandBack() {
+			t.Errorf("format %d: the request is no longer a hand-back: %s, %v", format, data[1:], err)
+		}
+	}
+}
+
 // Each format is described by a file in testdata. The file must not change after its release: a new
 // field needs a new format.
 func TestFormatMatchesItsGoldenFile(t *testing.T) {

@@ -35,7 +35,7 @@ func applyMove(tx *txn.Tx, t model.Transition) error {
 	case model.MoveSupersede:
 		return rollout.Supersede(tx)
 	case model.MoveBeginSwitchover:
-		return primary.BeginSwitchover(tx, t.Node, t.By, t.Lost)
+		return primary.BeginSwitchover(tx, t.Node, t.By, t.Lost, "")
 	case model.MoveBackSwitchover:
 		return primary.AbortSwitchover(tx, t.Reason)
 	case model.MoveEndSwitchover:

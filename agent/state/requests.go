@@ -109,6 +109,10 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 	if err := cmp.Or(tx.State.Takes(r), tx.Check(operation.Requests[r.Kind])); err != nil {
 		return err
 	}
+	if p := tx.State.Primary; r.Epoch != 0 && r.Epoch != p.Epoch {
+		return txn.Refuse("the request was made in epoch %d, but %s is now the primary of epoch %d; check "+
+			"`ferryman status` before you try again", r.Epoch, tx.Name(p.Node), p.Epoch)
+	}
 	m, err := tx.Member(r.Node)
 	if r.Kind == model.RequestLeave && r.Revoke { // the node may have left already
 		return members.Revoke(tx, r)
@@ -117,7 +121,7 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 	}
 	switch r.Kind {
 	case model.RequestSwitchover:
-		return primary.BeginSwitchover(tx, m.ID, r.By, false)
+		return primary.BeginSwitchover(tx, m.ID, r.By, false, r.Consent)
 	case model.RequestReinit, model.RequestRestartNode:
 		return noderequests.Begin(tx, m, r, describeRequest(r))
 	case model.RequestCancelReinit:
@@ -152,6 +156,8 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		tx.Event("database", model.EventDatabaseAdopted, m.ID, 0, false,
 			"the existing database on %s was adopted", m.Name)
 	case model.RequestLeave:
+		m.Consent = r.Consent
+		tx.State.Members[m.ID] = m
 		if m.Want != model.WantLeaving {
 			return members.SetWant(tx, model.Transition{Node: m.ID, Want: model.WantLeaving,
 				Reason: "requested by " + r.By + upgrade.Detail(r.Reason)})
@@ -165,6 +171,7 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		tx.State.Paused = newHold(tx, r)
 	case model.RequestFreeze:
 		tx.State.Frozen = newHold(tx, r)
+		tx.State.Frozen.HandBack = r.IsHandBack() && tx.State.Format >= model.FormatConsents
 	case model.RequestResume:
 		if tx.State.Paused == nil {
 			if tx.State.Accepted != nil && tx.State.Accepted.Document.Paused {

@@ -47,8 +47,8 @@ func Begin(tx *txn.Tx, m model.Member, r model.Request, command string) error {
 			return err
 		}
 	}
-	tx.State.NodeRequests = txn.Put(tx.State.NodeRequests, m.ID,
-		model.NodeRequest{Kind: r.Kind, By: r.By, At: tx.At, FirstStep: tx.State.LastStep + 1, Slot: r.Slot})
+	tx.State.NodeRequests = txn.Put(tx.State.NodeRequests, m.ID, model.NodeRequest{
+		Kind: r.Kind, By: r.By, At: tx.At, FirstStep: tx.State.LastStep + 1, Slot: r.Slot, Consent: r.Consent})
 	return nil
 }
 

@@ -3,6 +3,7 @@
 package primary
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -142,8 +143,8 @@ func Commit(tx *txn.Tx, t model.Transition) error {
 	if t.Lost {
 		code = model.EventPrimaryChosenWithLoss
 	}
-	tx.Event("primary", code, t.Node, 0, t.Lost,
-		"%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, upgrade.Detail(t.Reason))
+	tx.Emit(model.Event{Kind: "primary", Code: code, Node: t.Node, Bad: t.Lost, Kept: t.Kept,
+		Text: fmt.Sprintf("%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, upgrade.Detail(t.Reason))})
 	return nil
 }
 

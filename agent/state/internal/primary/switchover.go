@@ -10,7 +10,7 @@ import (
 
 // BeginSwitchover starts a switchover. A leaving node may be the candidate only to pass on writes
 // that the others lack, and only from FormatKeys on.
-func BeginSwitchover(tx *txn.Tx, to model.NodeID, by string, lacking bool) error {
+func BeginSwitchover(tx *txn.Tx, to model.NodeID, by string, lacking bool, consent model.Consent) error {
 	p := tx.State.Primary
 	m, ok := tx.State.Members[to]
 	stays := m.Want == model.WantActive ||
@@ -27,7 +27,8 @@ func BeginSwitchover(tx *txn.Tx, to model.NodeID, by string, lacking bool) error
 	case tx.State.Format >= model.FormatControls && !tx.State.Settings(to).Promotable():
 		return txn.Refuse("%s cannot become the primary: it has %s set; change its nodeSettings first", m.Name, txn.PromotionBar(tx.State.Settings(to)))
 	}
-	tx.State.Switchover = &model.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: tx.At, FirstStep: tx.State.LastStep + 1}
+	tx.State.Switchover = &model.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: tx.At,
+		FirstStep: tx.State.LastStep + 1, Consent: consent}
 	tx.Event("switchover", model.EventSwitchoverStarted, to, 0, false,
 		"switchover from %s to %s started (%s)", tx.Name(p.Node), tx.Name(to), by)
 	return nil
@@ -115,7 +116,8 @@ func ScheduleSwitchover(tx *txn.Tx, r model.Request) error {
 		return txn.Refuse("%s cannot become the primary: it has %s set in nodeSettings",
 			to.Name, txn.PromotionBar(tx.State.Settings(to.ID)))
 	}
-	tx.State.Scheduled = &model.ScheduledSwitchover{From: tx.State.Primary.Node, To: to.ID, At: r.At.UTC(), By: r.By}
+	tx.State.Scheduled = &model.ScheduledSwitchover{From: tx.State.Primary.Node, To: to.ID, At: r.At.UTC(), By: r.By,
+		Consent: r.Consent}
 	tx.Event("schedule", model.EventSwitchoverScheduled, to.ID, 0, false,
 		"a switchover from %s is scheduled for %s", tx.Name(tx.State.Primary.Node), txn.FormatTime(r.At))
 	return nil
@@ -139,7 +141,7 @@ func RunSchedule(tx *txn.Tx, to model.NodeID) error {
 	if late := tx.At.Sub(scheduled.At); late < 0 || late > model.ScheduleGrace {
 		return txn.Refuse("the switchover is not due now; it is scheduled for %s", txn.FormatTime(scheduled.At))
 	}
-	return BeginSwitchover(tx, to, scheduled.By+", scheduled", false)
+	return BeginSwitchover(tx, to, scheduled.By+", scheduled", false, scheduled.Consent)
 }
 
 func DropSchedule(tx *txn.Tx, reason string) error {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/positions"
@@ -35,8 +34,9 @@ func (e Election) DataLoss(winner model.NodeID) string {
 }
 
 // KeepsAcknowledgedWrites returns a statement that winner has every acknowledged write, if required
-// durability proves that, or else "". What the old primary wrote beyond winner is then no loss.
-func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
+// durability proves that, or else the zero value. What the old primary wrote beyond winner is then
+// no loss.
+func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) model.KeptWrites {
 	c := e.c
 	h := e.Answers[slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })]
 	at := positions.Of(c, answered(h))
@@ -48,12 +48,9 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 	required := c.State.Required()
 	if !positions.RequiresDurability(c) || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
 		slices.ContainsFunc(positions.Replicated(c), func(p election.Position) bool { return p.Ahead(at) }) {
-		return ""
+		return model.KeptWrites{}
 	}
-	if e.f.Dead {
-		return ifReallyDown + acknowledgedWritesKept(h.History)
-	}
-	return acknowledgedWritesKept(h.History)
+	return model.KeptWrites{History: h.History, DeclaredDead: e.f.Dead}
 }
 
 // KeptRunning reports whether a replica still runs the process that streamed from the old primary.
@@ -68,17 +65,10 @@ func (e Election) KeptRunning(id model.NodeID) bool {
 	})
 }
 
-// ifReallyDown qualifies acknowledgedWritesKept when an operator's word stands in for the fence.
-const ifReallyDown = "if the old primary is really down, "
-
-func acknowledgedWritesKept(history string) string {
-	return "every synchronous commit on " + model.HistoryText(history) + " is on the new primary"
-}
-
 // KeptAcknowledgedWrites reports whether the event of the failover to epoch says that all
 // acknowledged writes of history were kept. Without that event, a loss is assumed to be possible.
 func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool {
-	return failoverStated(c, epoch, acknowledgedWritesKept(history))
+	return c.State.KeptByFailover(epoch, history).Proven()
 }
 
 // DisprovesFence reports whether a node reached held after it had answered the survey of the
@@ -87,13 +77,7 @@ func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool
 func DisprovesFence(c *facts.Cluster, epoch uint64, node model.NodeID, held model.Place) bool {
 	answer, ok := c.Steps.SurveyAnswer(node, epoch)
 	return ok && answer.History == held.History && answer.Position < held.Position &&
-		failoverStated(c, epoch, ifReallyDown+acknowledgedWritesKept(held.History))
-}
-
-func failoverStated(c *facts.Cluster, epoch uint64, conclusion string) bool {
-	return slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
-		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, conclusion)
-	})
+		c.State.KeptByFailover(epoch, held.History).DeclaredDead
 }
 
 // ObservedLoss describes the writes that the leader saw on the primary and that a successor at the

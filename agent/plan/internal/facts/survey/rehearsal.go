@@ -34,7 +34,7 @@ func CompleteReplica(c *facts.Cluster) (winner model.NodeID, why string) {
 	switch in, _ := c.LiveInstance(n); {
 	case v.Outcome != election.Promote:
 		return "", v.Reason
-	case e.KeepsAcknowledgedWrites(v.Node) == "":
+	case !e.KeepsAcknowledgedWrites(v.Node).Proven():
 		return "", "too few replicas can prove that " + n.Name() + " has every acknowledged write"
 	case in.Refuses != "":
 		return "", n.Name() + " would reject writes: " + in.Refuses

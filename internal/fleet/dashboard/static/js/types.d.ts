@@ -94,6 +94,7 @@ export interface Event {
   step?: number;
   epoch?: number;
   loss?: Loss;
+  kept?: KeptWrites;
   text: string;
   bad?: boolean;
   count?: number;
@@ -122,6 +123,11 @@ export interface History {
   stepSeconds: number;
   samples: Sample[];
   outages: Outage[];
+}
+
+export interface KeptWrites {
+  history: string;
+  declaredDead?: boolean;
 }
 
 export interface Layer {
