@@ -8,9 +8,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
@@ -95,7 +95,7 @@ func (e *Engine) InstallSnapshot(_ context.Context, job dbhooks.BackupJob) (setA
 		return "", err
 	}
 	if err == nil && old.Size() > 0 {
-		setAside = asidePath(e.cfg.Dir)
+		setAside = preserved.NewName(asideStem(e.cfg.Dir))
 		if err := os.Rename(db, setAside); err != nil {
 			return "", err
 		}
@@ -106,27 +106,7 @@ func (e *Engine) InstallSnapshot(_ context.Context, job dbhooks.BackupJob) (setA
 	return setAside, atomicfile.Rename(logPath(job.Dir), logPath(db))
 }
 
-// asideLayout is the time.Format layout for the name of a directory with preserved data.
-const asideLayout = "set-aside-20060102T150405.000000000Z"
-
-// asidePath returns a new path in dir for data that are replaced.
-func asidePath(dir string) string { return filepath.Join(dir, time.Now().UTC().Format(asideLayout)) }
-
-// preserved lists the preserved data in dir, oldest first.
-func preserved(dir string) (all []model.Aside) {
-	entries, _ := os.ReadDir(dir) // it does not exist before the first start
-	for _, entry := range entries {
-		since, err := time.Parse(asideLayout, entry.Name())
-		if err != nil {
-			continue
-		}
-		aside := model.Aside{Path: filepath.Join(dir, entry.Name()), Since: since}
-		if log, err := os.Stat(logPath(aside.Path)); err == nil {
-			aside.Bytes = model.Bytes(log.Size())
-		}
-		all = append(all, aside)
-	}
-	return all
-}
+// asideStem returns the beginning of the paths of the preserved data in dir.
+func asideStem(dir string) string { return filepath.Join(dir, "set-aside-") }
 
 var _ dbhooks.Snapshotter = (*Engine)(nil)

@@ -95,7 +95,8 @@ func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error 
 	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	next, current := parseAutomaticMemory(own, inContainer()), parseAutomaticMemory(launched, inContainer())
 	wasAutomatic := v.launch.ID != 0 && d.product.isMemoryAutomatic(launched)
-	total, available := d.hostMemory()
+	total, _ := d.hostMemory(0) // RonDB does not see the limit of its unit
+	limit, available := d.hostMemory(v.process.PID)
 	if wasAutomatic && next == current || total == 0 {
 		return nil // it has worked, or nothing is known
 	}
@@ -104,8 +105,14 @@ func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error 
 			"host; set TotalMemoryConfig", other.ID)
 	}
 	used := model.Bytes(d.seen.Load().memory.DataUsed)
-	if err := next.check(total, used); err != nil || !wasAutomatic || !v.running() || next.takesWholeHost() {
+	if err := next.check(total, used); err != nil {
 		return err
+	}
+	if limit < total && next.footprint(total) > limit {
+		return exceedsUnit(next.footprint(total), limit, "set TotalMemoryConfig below that")
+	}
+	if !wasAutomatic || !v.running() || next.takesWholeHost() {
+		return nil
 	}
 	growth := next.footprint(total) - max(current.footprint(total), residentMemory(v.process.PID))
 	if growth > available {

@@ -69,7 +69,7 @@ func TestRonDBHostChecks(t *testing.T) {
 			t.Parallel()
 			c := newFakeCluster(t, productRonDB, 1)
 			d := c.engine.(*dataNode)
-			d.hostMemory = func() (_, _ model.Bytes) { return 16 << 30, 1 << 30 }
+			d.hostMemory = func(int) (_, _ model.Bytes) { return 16 << 30, 1 << 30 }
 			if tc.neighbor != 0 {
 				c.edit(tc.neighbor, func(p *model.Placement) { p.Address = "127.0.0.1:1" })
 			}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
@@ -162,7 +163,7 @@ func (d *dataNode) runBackup(ctx context.Context, job dbhooks.BackupJob, client 
 	defer cancel()
 	reporter.Go(func() {
 		for ok := true; ok; ok = wait.Sleep(ctx, time.Second) {
-			job.Report(model.Work{What: "is waiting for the NDB backup", Done: sizeOf(dir)})
+			job.Report(model.Work{What: "is waiting for the NDB backup", Done: files.SizeOf(dir)})
 		}
 	})
 	return client.StartBackup(ctx, id)

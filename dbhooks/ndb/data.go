@@ -12,9 +12,12 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -25,14 +28,14 @@ const memoryRefresh = time.Minute
 type dataNode struct {
 	*service
 	// hostMemory is the package's hostMemory function, unless a test replaces it.
-	hostMemory func() (total, available model.Bytes)
+	hostMemory func(pid int) (total, available model.Bytes)
 	// sandbox is readSandbox and listFiles is showFiles, except in tests.
 	sandbox   func(ctx context.Context, unit string) (sandbox, error)
 	listFiles func(ctx context.Context, v snapshot, home string) ([]string, error)
 
 	paths         pathCheck
 	start         startMeter
-	preservedDirs preservedDirs
+	preservedDirs preserved.Cache
 	locks         locked.Value[lockWatch]
 	diagnosis     locked.Value[*pathDiagnosis]
 
@@ -49,9 +52,9 @@ func newDataNode(s *service) *dataNode {
 type measurements struct {
 	memory mgm.Memory
 	asked  time.Time // for memory
-	kills  *int      // the result of oomKills
+	kills  *int      // the result of proc.OOMKills
 
-	size, unwritten model.Bytes // the results of sizeOf and unwrittenSize
+	size, unwritten model.Bytes // the results of files.SizeOf and unwrittenSize
 }
 
 func (d *dataNode) Traits() model.Traits { return d.traits(model.OpClone, model.OpVerify) }
@@ -186,8 +189,8 @@ func (d *dataNode) Tend(ctx context.Context) error {
 		return err
 	}
 	usage, err := client.Memory(ctx, id)
-	seen.size, seen.unwritten = sizeOf(d.fileSystem(v, id)), unwrittenSize(d.fileSystem(v, id))
-	seen.asked, seen.kills = time.Now(), oomKills()
+	seen.size, seen.unwritten = files.SizeOf(d.fileSystem(v, id)), unwrittenSize(d.fileSystem(v, id))
+	seen.asked, seen.kills = time.Now(), proc.OOMKills()
 	if len(usage) == 1 {
 		seen.memory = usage[0]
 	}

@@ -90,7 +90,7 @@ func TestSpareIsChecked(t *testing.T) {
 			if c.publish(); tc.address != "" {
 				c.cfg.Address = tc.address
 			}
-			d.hostMemory = func() (_, _ model.Bytes) { return 3 << 30, 3 << 30 }
+			d.hostMemory = func(int) (_, _ model.Bytes) { return 3 << 30, 3 << 30 }
 			d.listFiles = func(context.Context, snapshot, string) ([]string, error) {
 				if tc.unlisted {
 					return nil, errors.New("no answer")

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/host/diskspace"
@@ -143,7 +144,7 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 // for the old and the new files, and is tried only once: no files may be preserved yet.
 func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
-	return len(d.preserved(v, id)) == 0 && d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, id)), own) == nil
+	return len(d.preserved(v, id)) == 0 && d.checkRoomToReplace(v, files.SizeOf(d.fileSystem(v, id)), own) == nil
 }
 
 // checkRoomToReplace fails unless the disk can hold new files beside old ones of the given size.
@@ -185,7 +186,7 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (model.Res
 	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	// The required space is an estimate, so a node whose files are unusable anyway may still try.
 	usable := requested && d.whyUnusable(v, v.self.ID) == "" || d.initialChanged(v) && !exists(d.path(copyingFile))
-	if err := d.checkRoomToReplace(v, sizeOf(dir), own); err != nil && usable {
+	if err := d.checkRoomToReplace(v, files.SizeOf(dir), own); err != nil && usable {
 		return model.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced: %v", dir, err))
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
@@ -205,19 +206,7 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (model.Res
 }
 
 func (d *dataNode) preserved(v snapshot, id int) []model.Aside {
-	return d.preservedDirs.list(d.fileSystem(v, id))
-}
-
-func sizeOf(dir string) (size model.Bytes) {
-	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() {
-			if info, err := entry.Info(); err == nil {
-				size += model.Bytes(info.Size())
-			}
-		}
-		return nil
-	})
-	return size
+	return listPreserved(&d.preservedDirs, d.fileSystem(v, id))
 }
 
 // diskOf returns nil if the directory's file system cannot be examined.

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"syscall"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/internal/host/glob"
 	"ferryman/model"
@@ -93,17 +94,26 @@ func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
 	if isKnown && (growth <= 0 || residentMemory(v.process.PID) >= need) {
 		return nil
 	}
-	total, available := d.hostMemory()
+	total, _ := d.hostMemory(0)
+	limit, available := d.hostMemory(v.process.PID)
 	switch {
 	case total == 0:
 	case need > total:
 		return fmt.Errorf("the data node's parameters need at least %s of memory, but this host has %s; "+
 			"lower DataMemory or use larger hosts", need.Human(), total.Human())
+	case need > limit:
+		return exceedsUnit(need, limit, "lower DataMemory")
 	case isKnown && !d.product.isMemoryAutomatic(launched) && growth > available:
 		return fmt.Errorf("the data node's parameters need %s more memory than it has now, but only %s are "+
 			"available on this host; lower DataMemory, or free some memory", growth.Human(), available.Human())
 	}
 	return nil
+}
+
+// exceedsUnit returns the error for parameters that fit the host, but not the data node's unit.
+func exceedsUnit(need, limit model.Bytes, remedy string) error {
+	return fmt.Errorf("the data node's parameters need %s of memory, but its unit allows %s; %s, or raise "+
+		"MemoryMax of the unit or its slice", need.Human(), limit.Human(), remedy)
 }
 
 // checkDataMemory fails if DataMemory is lowered so far that the node could not load its data. NDB
@@ -140,7 +150,7 @@ func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string
 }
 
 func (d *dataNode) checkRoomForInitialRestart(v snapshot, own configini.Params) error {
-	if err := d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, v.launch.ID)), own); err != nil {
+	if err := d.checkRoomToReplace(v, files.SizeOf(d.fileSystem(v, v.launch.ID)), own); err != nil {
 		return fmt.Errorf("the parameters need an initial restart: %w", err)
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -28,7 +29,7 @@ func TestDataNodeParametersAreCheckedAgainstTheHost(t *testing.T) {
 		{"BackupDataDir", "missing", 0, "missing, does not exist", false},
 	} {
 		c := newFakeCluster(t, productNDB, 1)
-		c.engine.(*dataNode).hostMemory = func() (_, _ model.Bytes) { return 3 << 30, tc.available }
+		c.engine.(*dataNode).hostMemory = func(int) (_, _ model.Bytes) { return 3 << 30, tc.available }
 		home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
 		c.create("release/bin/ndb_config", fakeNDBConfig)
 		c.create(sysfile, "data")
@@ -61,7 +62,7 @@ func TestLargerRedoLogNeedsDiskSpace(t *testing.T) {
 
 func TestOutOfMemoryKillIsReported(t *testing.T) {
 	t.Parallel()
-	kills := oomKills()
+	kills := proc.OOMKills()
 	if kills == nil {
 		t.Skip("the kernel does not count out-of-memory kills")
 	}
@@ -84,5 +85,32 @@ func TestPasswordOfEncryptedFiles(t *testing.T) {
 	} {
 		c.create("my.cnf", options)
 		expectError(t, c.engine.(*dataNode).checkPassword(params{"EncryptedFileSystem": "1"}), want)
+	}
+}
+
+func TestParametersMustFitTheUnitsMemoryLimit(t *testing.T) {
+	t.Parallel()
+	const tooLarge = "its unit allows 4 GiB"
+	for _, tc := range []struct {
+		product           product
+		name, value, want string
+	}{
+		{productNDB, "DataMemory", "2G", ""},
+		{productNDB, "DataMemory", "6G", tooLarge},
+		{productRonDB, "TotalMemoryConfig", "3G", ""},
+		{productRonDB, "TotalMemoryConfig", "6G", tooLarge},
+		{productRonDB, "DataMemory", "1G", tooLarge}, // it takes the rest of the host for its page buffer
+	} {
+		c := newFakeCluster(t, tc.product, 1)
+		d := c.engine.(*dataNode)
+		d.hostMemory = func(pid int) (_, _ model.Bytes) {
+			if pid == 0 {
+				return 16 << 30, 16 << 30
+			}
+			return 4 << 30, 4 << 30
+		}
+		v, err := c.snapshot()
+		must(t, err)
+		expectError(t, d.checkMemory(v, map[string]string{tc.name: tc.value}), tc.want)
 	}
 }

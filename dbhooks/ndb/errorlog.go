@@ -8,6 +8,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"ferryman/dbhooks/internal/logerror"
+	"ferryman/internal/host/proc"
 )
 
 // failure is an entry of a data node's error log, or the zero value.
@@ -98,7 +101,7 @@ func (d *dataNode) whyExited(v snapshot, id int) string {
 	if seen := d.seen.Load(); seen.asked.After(v.launch.At) {
 		before = seen.kills
 	}
-	if now := oomKills(); before == nil || now == nil || *now <= *before {
+	if now := proc.OOMKills(); before == nil || now == nil || *now <= *before {
 		return ""
 	}
 	return "the host ran out of memory, and the kernel's OOM killer probably killed the data node; see " +
@@ -115,28 +118,34 @@ var (
 
 // LastError returns the error with which ndb_mgmd's output ends, or "".
 func (*managementNode) LastError(output string) string {
-	all := managementLine.FindAllStringSubmatch(output, -1)
-	if n := len(all) - 1; n >= 0 && all[n][1] == "ERROR" && !strings.Contains(all[n][2], "missed heartbeat") {
-		return all[n][2]
-	}
-	return ""
+	return logerror.Last(output, func(line string) (string, bool) {
+		m := managementLine.FindStringSubmatch(line)
+		if m == nil || m[1] != "ERROR" || strings.Contains(m[2], "missed heartbeat") {
+			return "", m != nil
+		}
+		return m[2], true
+	})
 }
 
 // LastError returns the error for which mysqld has aborted its latest start, or "".
-func (*sqlNode) LastError(output string) (fatal string) {
+func (*sqlNode) LastError(output string) string {
 	const starting, aborting = "010116", "010119"
 	// Skip errors that hide the cause: a missing errmsg.sys, and generic data dictionary failures.
 	vague := []string{"010338", "010020", "010334"}
-	var last string
-	for _, line := range mysqldLine.FindAllStringSubmatch(output, -1) {
-		switch level, code := line[1], line[2]; {
-		case code == starting:
-			last, fatal = "", ""
-		case code == aborting:
-			fatal = last
-		case level == "ERROR" && !slices.Contains(vague, code):
-			last = line[3]
+	aborted := false
+	return logerror.Last(output, func(line string) (string, bool) {
+		m := mysqldLine.FindStringSubmatch(line)
+		if m == nil {
+			return "", false
 		}
-	}
-	return fatal
+		level, code := m[1], m[2]
+		switch code {
+		case starting:
+			return "", true
+		case aborting:
+			aborted = true
+			return "", false
+		}
+		return m[3], aborted && level == "ERROR" && !slices.Contains(vague, code)
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/internal/files"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -46,7 +47,7 @@ type launch struct {
 	// Without lists the data nodes that an operator has allowed a data node to start without.
 	Without []int `json:"without,omitempty"`
 	// OOMKills is the kernel's count of out-of-memory kills when the process was started.
-	OOMKills *int `json:"oomKills,omitempty"`
+	OOMKills *int `json:"proc.OOMKills,omitempty"`
 	// CertificateExpiry belongs to the certificate that the process loaded. It never reloads it.
 	CertificateExpiry time.Time `json:"certificateExpiry,omitzero"`
 }
@@ -74,7 +75,7 @@ func exists(path string) bool {
 
 // newLaunch describes a process that is about to fetch its configuration from a management node.
 func (s *service) newLaunch(ctx context.Context, v snapshot) launch {
-	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID, OOMKills: oomKills(), CertificateExpiry: s.certificateExpiry()}
+	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID, OOMKills: proc.OOMKills(), CertificateExpiry: s.certificateExpiry()}
 	config, err := s.configAt(ctx, v.managementAddrs()...)
 	if err != nil { // assume the least, which at worst causes another restart
 		l.Peers, l.Nodes, l.FileSystem = v.launch.Peers, v.launch.Nodes, v.launch.FileSystem

@@ -173,7 +173,7 @@ func TestVerificationOfRonDBRespectsItsMemory(t *testing.T) {
 	c := newFakeCluster(t, productRonDB, 1)
 	c.create("backup/node-1/BACKUP-9/a", "")
 	d := c.engine.(*dataNode)
-	d.hostMemory = func() (total, available model.Bytes) { return 64 << 30, 1500 << 20 }
+	d.hostMemory = func(int) (total, available model.Bytes) { return 64 << 30, 1500 << 20 }
 	job := dbhooks.BackupJob{Dir: c.path("backup"), Home: c.release("24.10.15", "ndb_restore")}
 	expectError(t, d.CheckSnapshot(t.Context(), job), "TotalMemoryConfig")
 }

@@ -18,6 +18,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/dbhooks/ndb/internal/sqlrow"
@@ -51,7 +52,7 @@ type sqlNode struct {
 	sharing       sharing
 	triggers      triggerWatch
 	hold          triggerHold
-	preservedDirs preservedDirs
+	preservedDirs preserved.Cache
 }
 
 func (s *sqlNode) Traits() model.Traits {
@@ -122,7 +123,7 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	}
 	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
 	in := model.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir()), TLS: s.tlsStatus(v)}
-	in.SetAside = s.preservedDirs.list(s.dataDir())
+	in.SetAside = listPreserved(&s.preservedDirs, s.dataDir())
 	if v.running() {
 		in.CannotClone = s.whyCannotClone(v)
 	}

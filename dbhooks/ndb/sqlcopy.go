@@ -84,7 +84,7 @@ func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error
 	}
 	// Wait only for older SQL nodes, so that new nodes do not wait for each other. A node whose
 	// data directory was replaced counts as the newest.
-	rebuilt := len(s.preservedDirs.list(s.dataDir())) > 0
+	rebuilt := len(listPreserved(&s.preservedDirs, s.dataDir())) > 0
 	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p model.Placement) bool {
 		older := cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
 		return p.Runs() && (older || rebuilt && p.ID != v.self.ID)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/host/child"
@@ -97,7 +98,7 @@ func (p product) planScratch(own configini.Params) scratchPlan {
 // CheckSnapshot implements dbhooks.Snapshotter. A verification loads the backup into a scratch
 // cluster. A restore skips that, because its target is empty and a failed load loses nothing.
 func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
-	files, err := readBackup(job.Dir)
+	backup, err := readBackup(job.Dir)
 	if err != nil || job.Restore != 0 {
 		return err
 	}
@@ -106,8 +107,8 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	}
 	own := configini.Params(model.ParametersOf(job.Parameters, RoleData))
 	s := scratchCluster{loader: loader{service: d.service, job: job}, scratchPlan: d.product.planScratch(own)}
-	memory := max(files.memoryToLoad(), sizeOf(job.Dir)) + 64<<20
-	if _, free := d.hostMemory(); memory+s.overhead > free*3/4 {
+	memory := max(backup.memoryToLoad(), files.SizeOf(job.Dir)) + 64<<20
+	if _, free := d.hostMemory(os.Getpid()); memory+s.overhead > free*3/4 {
 		remedy := s.withoutTest
 		if d.product.isMemoryAutomatic(own) {
 			remedy = "leave more memory free with TotalMemoryConfig, or " + remedy
@@ -120,7 +121,7 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	ctx, s.stop = context.WithCancelCause(ctx)
 	defer s.stop(nil)
 	if err = s.start(ctx, memory); err == nil {
-		err = s.load(ctx, files, context.Cause)
+		err = s.load(ctx, backup, context.Cause)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil:

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/certchain"
+	"ferryman/dbhooks/internal/servercert"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/dbca"
@@ -30,20 +30,16 @@ func (e *Engine) tendTLS(ctx context.Context, c *session.Client, in session.Info
 	if err != nil || inputs == e.upkeep.tlsInputs {
 		return err
 	}
-	var status model.TLSStatus
 	chain, err := e.dialer.ServerChain(ctx)
+	status := servercert.Describe(chain, e.cfg.Address, cluster.TLS, e.cfg.Extra[option.TLSCert], e.cfg.Extra[option.TLSCA])
 	// After a timeline switch, conninfo has the quotes of primary_conninfo.
 	err = errors.Join(err, c.Query(ctx, "select to_json(exists (select from pg_stat_wal_receiver "+
 		"where conninfo <> '' and conninfo !~ 'sslmode=''?verify-'))", &status.Unverified))
 	if err != nil {
 		return err
 	}
-	status.Ends = certchain.FirstExpiry(chain, e.cfg.Extra[option.TLSCert], e.cfg.Extra[option.TLSCA])
 	if chain != nil {
 		status.Ends = certchain.Earlier(status.Ends, certchain.LastExpiry(sourceCA))
-	}
-	if host, _, _ := net.SplitHostPort(e.cfg.Address); chain != nil && cluster.TLS != nil {
-		status.Issuer = dbca.Issuer(chain[0], host, cluster.TLS.Trusted, time.Now())
 	}
 	e.upkeep.tlsInputs, e.upkeep.tlsWarnings = inputs, e.tlsWarnings(cluster, status)
 	e.tls.Store(&status)

@@ -67,8 +67,11 @@ var folders = []struct {
 
 	{"dbhooks", []string{"model"}},
 	{"dbhooks/internal/certchain", nil},
-	{"dbhooks/internal/files", nil},
+	{"dbhooks/internal/files", []string{"model"}},
 	{"dbhooks/internal/locked", nil},
+	{"dbhooks/internal/logerror", nil},
+	{"dbhooks/internal/preserved", []string{"model"}},
+	{"dbhooks/internal/servercert", []string{"model", "dbhooks", "dbhooks/internal/certchain", "internal/dbca"}},
 	{"dbhooks/internal/keywriter", []string{"internal/wait"}},
 	{"internal/engines/engine", []string{"model", "dbhooks"}},
 	{"dbhooks/conformance", []string{"model", "dbhooks", "demo/port"}},
@@ -115,7 +118,7 @@ var folders = []struct {
 		pg + "replslot", pg + "session", pg + "wal",
 	}},
 	{pg + "serverconf", []string{
-		"internal/dbca", "dbhooks/internal/certchain",
+		"internal/dbca", "dbhooks/internal/certchain", "dbhooks/internal/servercert",
 		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
 		pg + "subprocess", pg + "wal", "internal/wait", "internal/engines/handback",
@@ -173,7 +176,7 @@ var folders = []struct {
 		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
-		"internal/dbca", "dbhooks/internal/certchain", "dbhooks/internal/keywriter",
+		"internal/dbca", "dbhooks/internal/certchain", "dbhooks/internal/keywriter", "dbhooks/internal/servercert",
 		"model", "dbhooks", "internal/backupstore", "internal/engines/engine", "internal/engines/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "collation", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
@@ -183,7 +186,7 @@ var folders = []struct {
 	{rd + "option", nil},
 	{rd + "acl", nil},
 	{rd + "conf", []string{"model"}},
-	{rd + "certs", []string{"dbhooks", "internal/dbca", rd + "conf", rd + "option"}},
+	{rd + "certs", []string{"dbhooks", "dbhooks/internal/servercert", "internal/dbca", rd + "conf", rd + "option"}},
 	{rd + "rdb", []string{"model"}},
 	{rd + "binaries", []string{"model", "dbhooks"}},
 	{rd + "info", []string{"model", rd + "binaries", rd + "conf"}},
@@ -204,7 +207,7 @@ var folders = []struct {
 		"model", "dbhooks", rd + "aof", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "serverconf",
 	}},
 	{rd + "drift", []string{
-		"internal/dbca", "dbhooks/internal/certchain", rd + "certs", rd + "option",
+		"internal/dbca", "dbhooks/internal/servercert", rd + "certs", rd + "option",
 		"model", "dbhooks", rd + "acl", rd + "conf", rd + "datadir", rd + "info", rd + "local", rd + "scratch",
 		rd + "serverconf", rd + "session",
 	}},
@@ -557,7 +560,7 @@ var (
 	osHelpers = []string{
 		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
 		"internal/host/glob", "internal/host/hostname", "internal/host/mounts", "internal/host/proc",
-		"dbhooks/internal/files", "dbhooks/internal/locked",
+		"dbhooks/internal/files", "dbhooks/internal/locked", "dbhooks/internal/logerror", "dbhooks/internal/preserved",
 	}
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",

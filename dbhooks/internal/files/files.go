@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/model"
 )
 
 // ParametersName is the file in Config.Dir with the parameters of the desired state.
@@ -90,19 +90,17 @@ func ModTime(path string) time.Time {
 	return info.ModTime().UTC()
 }
 
-// Tail returns at most the last limit bytes of a regular file, or "" if it cannot be read.
-func Tail(path string, limit int64) string {
-	info, err := os.Stat(path)
-	if err != nil || !info.Mode().IsRegular() {
-		return ""
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return ""
-	}
-	defer f.Close()
-	text, _ := io.ReadAll(io.NewSectionReader(f, max(0, info.Size()-limit), limit))
-	return string(text)
+// SizeOf returns the total size of the regular files under path, skipping any that it cannot stat.
+func SizeOf(path string) (size model.Bytes) {
+	_ = filepath.WalkDir(path, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			if info, err := entry.Info(); err == nil {
+				size += model.Bytes(info.Size())
+			}
+		}
+		return nil
+	})
+	return size
 }
 
 // Stamp returns a text that changes with the contents, owner or mode of any of the files.

@@ -35,7 +35,38 @@ func TestLowestMemoryLimit(t *testing.T) {
 		for path, value := range tt.files {
 			mount[path] = &fstest.MapFile{Data: []byte(value + "\n")}
 		}
-		if got := lowestMemoryLimit(mount, tt.groups); got != tt.want {
+		if got, _ := cgroupMemory(mount, tt.groups); got != tt.want {
+			t.Errorf("%s: got %d, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestAvailableMemoryBelowLimits(t *testing.T) {
+	groups := []procfs.Cgroup{{Path: "/db.slice/db.service"}}
+	type files = map[string]string
+	for name, tt := range map[string]struct {
+		files files
+		want  uint64
+	}{
+		"no limit":       {files{"db.slice/memory.max": "max", "db.slice/memory.current": "5"}, math.MaxUint64},
+		"over the limit": {files{"db.slice/memory.max": "4", "db.slice/memory.current": "5"}, 0},
+		"the page cache": {files{
+			"memory.max": "100", "memory.current": "90", "memory.stat": "inactive_file 20\nactive_file 5",
+		}, 35},
+		"the page cache in v1": {files{
+			"memory/memory.limit_in_bytes": "100", "memory/memory.usage_in_bytes": "90",
+			"memory/memory.stat": "active_file 1\ntotal_inactive_file 20\ntotal_active_file 5",
+		}, 35},
+		"a slice that others have filled": {files{
+			"db.slice/memory.max": "100", "db.slice/memory.current": "95",
+			"db.slice/db.service/memory.max": "50", "db.slice/db.service/memory.current": "10",
+		}, 5},
+	} {
+		mount := fstest.MapFS{}
+		for path, value := range tt.files {
+			mount[path] = &fstest.MapFile{Data: []byte(value + "\n")}
+		}
+		if _, got := cgroupMemory(mount, groups); got != tt.want {
 			t.Errorf("%s: got %d, want %d", name, got, tt.want)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -70,7 +70,7 @@ func (m *Manager) preserveSegments(p *postmaster.Process, segments []string) err
 	if len(segments) == 0 {
 		return nil
 	}
-	need := fsutil.SizeOf(filepath.Join(p.Data, wal.DirName, segments[0])) * model.Bytes(len(segments))
+	need := files.SizeOf(filepath.Join(p.Data, wal.DirName, segments[0])) * model.Bytes(len(segments))
 	if d := datadir.DiskUsage(m.cfg.Dir); d != nil && d.Free-need < m.data.Reserve(d.Size) {
 		return fmt.Errorf("%s has too little free space", m.cfg.Dir)
 	}

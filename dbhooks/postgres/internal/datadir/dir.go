@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
@@ -34,7 +35,7 @@ type Dir struct {
 	walEnd  walEndCache
 
 	resolved  locked.Value[string] // cached by Path
-	preserved locked.Value[[]model.Aside]
+	preserved preserved.Cache
 }
 
 func New(cfg dbhooks.Config) *Dir {

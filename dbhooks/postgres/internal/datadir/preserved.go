@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/model"
@@ -18,11 +18,10 @@ import (
 const (
 	CopyPrefix  = ".copy-"      // data being created or discarded
 	AsidePrefix = ".set-aside-" // preserved data, which only an operator removes
-	asideTime   = "20060102T150405.000000000Z"
 )
 
 // NewSuffix returns prefix followed by the current time, as the suffix of spare directories.
-func NewSuffix(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
+func NewSuffix(prefix string) string { return preserved.NewName(prefix) }
 
 // MoveAside empties the volumes of a stopped database that Ferryman does not manage yet, and
 // returns the spare directories that now hold it. If the move fails, it is undone.
@@ -113,18 +112,9 @@ func (d *Dir) UseVolumes(vs Volumes) error {
 // Spares returns the directories with the given prefix, such as preserved data, that are kept
 // beside the data directory or on any of its volumes.
 func (d *Dir) Spares(data, prefix string) []string {
-	stems := []string{data}
+	all := preserved.Find(data + prefix)
 	for _, dir := range append(d.UsedVolumes(), data) {
-		stems = append(stems, filepath.Join(dir, inScratch))
-	}
-	var all []string
-	for _, stem := range stems {
-		dir, begins := filepath.Split(stem + prefix)
-		for _, name := range fsutil.Entries(dir) {
-			if strings.HasPrefix(name, begins) {
-				all = append(all, dir+name)
-			}
-		}
+		all = append(all, preserved.Find(filepath.Join(dir, inScratch)+prefix)...)
 	}
 	return all
 }
@@ -142,33 +132,14 @@ func (d *Dir) RemoveTemporary(data string) error {
 	return err
 }
 
-// ListPreserved returns the preserved data directories, oldest first. They never change, so each is
-// measured only once.
+// ListPreserved returns the preserved data directories, oldest first.
 func (d *Dir) ListPreserved(data string) []model.Aside {
 	paths := d.Spares(data, AsidePrefix)
 	if len(paths) == 0 {
 		return nil
 	}
 	st, _ := d.LoadState()
-	known := d.preserved.Load()
-	var all []model.Aside
-	for _, path := range paths {
-		if st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) {
-			continue // an operation is still using it
-		}
-		at := slices.IndexFunc(known, func(a model.Aside) bool { return a.Path == path })
-		if at >= 0 {
-			all = append(all, known[at])
-			continue
-		}
-		_, stamp, _ := strings.Cut(filepath.Base(path), AsidePrefix)
-		since, err := time.Parse(asideTime, stamp)
-		if info, gone := os.Stat(path); err != nil && gone == nil {
-			since = info.ModTime()
-		}
-		all = append(all, model.Aside{Path: path, Bytes: fsutil.SizeOf(path), Since: since})
-	}
-	slices.SortStableFunc(all, func(a, b model.Aside) int { return a.Since.Compare(b.Since) })
-	d.preserved.Store(all)
-	return all
+	return d.preserved.List(slices.DeleteFunc(paths, func(path string) bool {
+		return st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) // an operation is still using it
+	}))
 }

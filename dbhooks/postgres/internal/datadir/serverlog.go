@@ -9,14 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/internal/logerror"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/option"
-)
-
-const (
-	logTail        = 64 << 10 // bytes that are searched for an error
-	maxErrorLength = 500
 )
 
 // fatalWords are FATAL and PANIC in the languages of lc_messages.
@@ -44,17 +39,13 @@ var (
 // LastError returns the last FATAL or PANIC message in the text of a server log, or "" if there is
 // none or the server has since recovered. It understands the stderr, CSV and JSON formats.
 func LastError(text string) string {
-	for _, line := range slices.Backward(strings.Split(text, "\n")) {
+	return logerror.Last(text, func(line string) (string, bool) {
 		level, message := parseFatal(line)
-		if level == "" && (containsAny(line, recoveredWords) || startBanner.MatchString(line)) {
-			break
+		if level == "" {
+			return "", containsAny(line, recoveredWords) || startBanner.MatchString(line)
 		}
-		if level != "" && !sessionError.MatchString(message) {
-			message, _, _ = strings.Cut(message[:min(len(message), maxErrorLength)], "\n")
-			return level + ": " + strings.ToValidUTF8(message, "?")
-		}
-	}
-	return ""
+		return level + ": " + message, !sessionError.MatchString(message)
+	})
 }
 
 func containsAny(line string, words []string) bool {
@@ -101,8 +92,7 @@ func ArchiverError(text string) string {
 		if i == 0 || strings.TrimSpace(lines[i-1]) == "" || serverLine.MatchString(lines[i-1]) {
 			return failure
 		}
-		output := strings.TrimSpace(lines[i-1])
-		return failure + ": " + strings.ToValidUTF8(output[:min(len(output), maxErrorLength)], "?")
+		return failure + ": " + logerror.Shorten(strings.TrimSpace(lines[i-1]))
 	}
 	return ""
 }
@@ -125,5 +115,5 @@ func (d *Dir) RecentLog(data string) string {
 			newest, written = path, file.ModTime()
 		}
 	}
-	return files.Tail(newest, logTail)
+	return logerror.Tail(newest)
 }

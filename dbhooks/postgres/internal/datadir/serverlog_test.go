@@ -45,7 +45,7 @@ func TestArchiverError(t *testing.T) {
 
 func BenchmarkLastError(b *testing.B) {
 	const line = "2027-01-15 09:30:00.123 UTC [4242] shop@orders LOG:  duration: 512.345 ms  statement: select 1\n"
-	log := strings.Repeat(line, logTail/len(line))
+	log := strings.Repeat(line, (64<<10)/len(line))
 	for b.Loop() {
 		LastError(log)
 	}

@@ -272,7 +272,7 @@ func (vs Volumes) CheckVacant() error {
 // Size returns the total size of the volumes' files.
 func (vs Volumes) Size() (all model.Bytes) {
 	for _, v := range vs {
-		all += fsutil.SizeOf(v.Dir)
+		all += files.SizeOf(v.Dir)
 	}
 	return all
 }

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"syscall"
 	"time"
-
-	"ferryman/model"
 )
 
 // OwnerMayWrite checks the owner and mode instead of trying: the agent's unit has a read-only view
@@ -33,21 +31,6 @@ func ModTime(path string) (time.Time, error) {
 		return time.Time{}, err
 	}
 	return info.ModTime(), nil
-}
-
-// SizeOf returns the total size of the regular files under dir, skipping any that it cannot stat.
-func SizeOf(dir string) model.Bytes {
-	var all model.Bytes
-	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return nil
-		}
-		if info, err := d.Info(); err == nil && info.Mode().IsRegular() {
-			all += model.Bytes(info.Size())
-		}
-		return nil
-	})
-	return all
 }
 
 // Ignore returns nil if err matches what, and otherwise err.

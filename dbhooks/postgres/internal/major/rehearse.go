@@ -10,9 +10,9 @@ import (
 	"strconv"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
@@ -164,7 +164,7 @@ func (t *trial) checkVolumes(context.Context) (err error) {
 	for _, dir := range plan.Here.VersionDirs(plan.To.Major) {
 		t.block("%s already exists, perhaps from an earlier attempt with pg_upgrade; move it elsewhere", dir)
 	}
-	t.found.Space = t.space(fsutil.SizeOf(filepath.Join(t.path, "pg_xact")) + fsutil.SizeOf(filepath.Join(t.path, "pg_multixact")))
+	t.found.Space = t.space(files.SizeOf(filepath.Join(t.path, "pg_xact")) + files.SizeOf(filepath.Join(t.path, "pg_multixact")))
 	for _, v := range plan.Here.WithoutTablespaces() {
 		need := t.found.Space
 		if v.Link == wal.DirName {

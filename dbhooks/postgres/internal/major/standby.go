@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
 // checkSource replaces checkVolumes on a node of a standby cluster, which is cloned again instead
@@ -15,7 +15,7 @@ func (t *trial) checkSource(ctx context.Context, remote dbhooks.StandbySource) (
 		return err
 	}
 	for _, v := range t.plan.Here {
-		size := fsutil.SizeOf(v.Dir)
+		size := files.SizeOf(v.Dir)
 		t.found.Space += size
 		if _, free, known := datadir.FreeSpace(v.Dir); known && free < size {
 			t.block("a clone beside the preserved data needs about %s on the file system of %s, but only %s is free; "+

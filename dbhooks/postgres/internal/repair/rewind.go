@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -231,12 +232,12 @@ func (m *Manager) pgRewind(
 	}
 	var output subprocess.Transcript
 	walDir := filepath.Join(target.Data(), wal.DirName) + "/"
-	before := fsutil.SizeOf(walDir)
+	before := files.SizeOf(walDir)
 	defer m.condition.Track("is running pg_rewind", func() (_, _ model.Bytes) {
 		if done, total := output.Progress(); total > 0 {
 			return done, total
 		}
-		return max(fsutil.SizeOf(walDir), before) - before, 0 // WAL fetched from the archive so far
+		return max(files.SizeOf(walDir), before) - before, 0 // WAL fetched from the archive so far
 	})()
 	err = subprocess.RunLong(ctx, &output, program,
 		m.programs.ToolEnvironment(append(m.dialer.EnvironmentFor(from.Addr), env...)...), args...)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/servercert"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/internal/dbca"
 )
@@ -50,23 +51,19 @@ func (m *Manager) renewCertificate(ctx context.Context, life time.Duration) {
 			_ = os.Remove(dbca.ServerFile(m.cfg.Dir)) // the next call tries again
 		}
 	}
-	_ = m.dialer.SaveManagedCA(managed) // it is needed only if database.tls.managed is turned off
-	order := dbca.NewOrder(managed.Signer, m.cfg.Address, managed.Names, life)
+	_ = servercert.SaveTrusted(m.cfg.Dir, managed) // it is needed only if database.tls.managed is turned off
 	var failure renewalFailure
-	switch have := dbca.ReadServer(m.cfg.Dir); {
-	case order.IsMetBy(have, now):
-	case have != nil:
-		failure.err = order.Issue(m.cfg.Dir, now)
-	default:
-		if _, failure.err = order.Signer.ReadKey(m.cfg.Dir); failure.err != nil {
-			break
+	failure.err = servercert.Renew(m.cfg, managed, life, func(have *x509.Certificate) (bool, error) {
+		if _, err := dbca.Authority(managed.Signer).ReadKey(m.cfg.Dir); err != nil || have != nil {
+			return err == nil, err
 		}
-		if checked, err := m.checkTLSWouldLoad(ctx, hasOwn || len(managed.Verifiable) == 0); err != nil {
-			failure = renewalFailure{fmt.Errorf("TLS would not work: %w", err), now.Add(RecheckInterval), parameters}
-		} else if checked {
-			failure.err = order.Issue(m.cfg.Dir, now)
+		checked, err := m.checkTLSWouldLoad(ctx, hasOwn || len(managed.Verifiable) == 0)
+		if err != nil {
+			failure.retry, failure.parameters = now.Add(RecheckInterval), parameters
+			return false, fmt.Errorf("TLS would not work: %w", err)
 		}
-	}
+		return checked, nil
+	})
 	m.renewal.Store(failure)
 }
 

@@ -81,11 +81,6 @@ func (d *Dialer) usesOwnCA(address string) bool {
 	return cluster.TLS == nil || cluster.Standby != nil && slices.Contains(cluster.Standby.Addresses, address)
 }
 
-// SaveManagedCA writes the file with Ferryman's CAs, so that ownCAFile finds it on a primary too.
-func (d *Dialer) SaveManagedCA(managed *dbhooks.ManagedTLS) error {
-	return fsutil.EnsureFile(dbca.TrustFile(d.cfg.Dir), []byte(strings.Join(managed.Trusted, "")))
-}
-
 // ownCAFile returns database.tls_ca_file or, after database.tls.managed has been turned off, a copy
 // with Ferryman's CAs added: the servers keep their certificates until others are named.
 func (d *Dialer) ownCAFile() string {

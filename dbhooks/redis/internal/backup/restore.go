@@ -83,10 +83,10 @@ func memoryWhenSaved(path string) (uint64, error) {
 }
 
 // spareMemory returns how much memory a scratch server may use: the available memory, but at most
-// half of the host's or container's total. /proc/meminfo does not show a container's limit.
+// half of the limit. It shares the unit of this process.
 func spareMemory() uint64 {
-	_, available := proc.Memory()
-	return min(available, conf.HostMemory()/2)
+	limit, available := proc.Memory(os.Getpid())
+	return min(available, limit/2)
 }
 
 // loadSnapshot returns the INFO of a scratch server that has loaded the RDB file.

@@ -7,16 +7,17 @@ package certs
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/internal/servercert"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/option"
 	"ferryman/internal/dbca"
@@ -134,20 +135,18 @@ func Renew(cfg dbhooks.Config, life time.Duration) error {
 	if err != nil {
 		return err
 	}
-	managed, now := cluster.TLS, time.Now()
+	managed := cluster.TLS
 	if managed == nil || managed.Signer == "" {
 		return fmt.Errorf("%w: its agent knows of no CA yet", dbca.ErrNoKey)
 	}
-	if err := files.Ensure(dbca.TrustFile(cfg.Dir), []byte(strings.Join(managed.Trusted, "")), 0o644); err != nil {
+	if err := servercert.SaveTrusted(cfg.Dir, managed); err != nil {
 		return err
 	}
-	order, have := dbca.NewOrder(managed.Signer, cfg.Address, managed.Names, life), dbca.ReadServer(cfg.Dir)
-	// During a pause the other servers load no new CA, so they would reject a new signer.
-	postpone := cluster.Paused && life == dbca.ServerLife && have != nil && have.NotAfter.Sub(now) > life/4
-	if postpone || order.IsMetBy(have, now) {
-		return nil
-	}
-	return order.Issue(cfg.Dir, now)
+	return servercert.Renew(cfg, managed, life, func(have *x509.Certificate) (bool, error) {
+		// During a pause the other servers load no new CA, so they would reject a new signer.
+		postpone := cluster.Paused && life == dbca.ServerLife && have != nil && time.Until(have.NotAfter) > life/4
+		return !postpone, nil
+	})
 }
 
 // Directives returns the settings that name the files. Setting them again reloads the files.

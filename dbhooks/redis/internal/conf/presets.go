@@ -2,10 +2,10 @@ package conf
 
 import (
 	"math"
-	"os"
 	"strconv"
 	"strings"
-	"syscall"
+
+	"ferryman/internal/host/proc"
 )
 
 // preset is a default that applies unless the host's redis.conf, a parameter or an operator's
@@ -44,7 +44,7 @@ func backlog(earlier []Directive) uint64 {
 	limit, _ := Last(earlier, "maxmemory")
 	most := MemorySize(limit.Value())
 	if most == 0 {
-		most = HostMemory()
+		most = proc.MemoryLimit()
 	}
 	size := min(most/backlogShare, mostBacklog) >> 20 << 20
 	if size < leastBacklog {
@@ -64,21 +64,4 @@ func MemorySize(text string) uint64 {
 		return 0
 	}
 	return n * unit
-}
-
-// HostMemory returns the host's memory or the cgroup's limit, whichever is smaller.
-func HostMemory() uint64 {
-	var host syscall.Sysinfo_t
-	if syscall.Sysinfo(&host) != nil {
-		return 0
-	}
-	most := uint64(host.Totalram) * uint64(host.Unit)
-	raw, err := os.ReadFile("/sys/fs/cgroup/memory.max")
-	if err != nil {
-		return most
-	}
-	if n, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64); err == nil { // else it is "max"
-		most = min(most, n)
-	}
-	return most
 }

@@ -1,59 +1,31 @@
 package datadir
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
-	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/preserved"
 	"ferryman/dbhooks/redis/internal/aof"
 	"ferryman/dbhooks/redis/internal/conf"
-	"ferryman/internal/host/glob"
 	"ferryman/model"
 )
 
 const (
-	AsidePrefix  = "set-aside-"
-	AsideTime    = "20060102T150405.000000000Z"
+	asidePrefix  = "set-aside-"
 	oldPromotion = conf.RDBName + ".before-promotion" // left by older releases at each promotion
 )
 
+// NewPreservedPath returns an unused path for preserved data, to which an extension may be added.
+func (d *Dir) NewPreservedPath() string { return preserved.NewName(filepath.Join(d.path, asidePrefix)) }
+
 // ListPreserved lists the preserved data, oldest first.
 func (d *Dir) ListPreserved() []model.Aside {
-	names, err := glob.In(d.path, AsidePrefix+"*")
-	if err != nil {
-		return nil
-	}
-	var all []model.Aside
-	for _, path := range append(names, filepath.Join(d.path, oldPromotion)) {
-		aside := model.Aside{Path: path}
-		err := filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
-			if err != nil {
-				return err
-			}
-			info, err := d.Info()
-			if err == nil && info.Mode().IsRegular() {
-				aside.Bytes += model.Bytes(info.Size())
-				aside.Since = info.ModTime()
-			}
-			return err
-		})
-		if err != nil {
-			continue // removed in the meantime
-		}
-		name := filepath.Base(path)
-		if since, err := time.Parse(AsidePrefix+AsideTime, name[:min(len(name), len(AsidePrefix+AsideTime))]); err == nil {
-			aside.Since = since
-		}
-		all = append(all, aside)
-	}
-	slices.SortFunc(all, func(a, b model.Aside) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Path, b.Path)) })
-	return all
+	paths := preserved.Find(filepath.Join(d.path, asidePrefix))
+	return preserved.List(append(paths, filepath.Join(d.path, oldPromotion)))
 }
 
 // MoveDataAway marks a stopped server as empty, and moves its data files into a new directory. It
@@ -71,7 +43,7 @@ func (d *Dir) MoveDataAway() (setAside string, err error) {
 	if !d.HasFiles() {
 		return "", nil
 	}
-	setAside = filepath.Join(d.path, AsidePrefix+time.Now().UTC().Format(AsideTime))
+	setAside = d.NewPreservedPath()
 	if err := os.Mkdir(setAside, 0o700); err != nil {
 		return "", err
 	}

@@ -4,14 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"path/filepath"
 	"slices"
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/internal/certchain"
 	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/internal/servercert"
 	"ferryman/dbhooks/redis/internal/certs"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/option"
@@ -153,10 +152,7 @@ func (w *Watcher) observeTLS(ctx context.Context, managed *dbhooks.ManagedTLS) (
 	if err != nil {
 		return status, err
 	}
-	status.Ends = certchain.FirstExpiry(chain, w.cfg.Extra[option.TLSCert], w.cfg.Extra[option.TLSCA])
-	if host, _, _ := net.SplitHostPort(w.cfg.Address); managed != nil {
-		status.Issuer = dbca.Issuer(chain[0], host, managed.Trusted, time.Now())
-	}
+	status = servercert.Describe(chain, w.cfg.Address, managed, w.cfg.Extra[option.TLSCert], w.cfg.Extra[option.TLSCA])
 	if status.Issuer != "" && !w.dialer.UsesTLS() && !second { // the marker was deleted under the server
 		return status, certs.SetMarker(w.cfg.Dir, true)
 	}

@@ -7,11 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis/internal/conf"
-	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/local"
 )
@@ -68,7 +66,7 @@ func (m *Manager) SaveSnapshot(ctx context.Context, db *local.Conn) error {
 // Preserve preserves data that the source may lack and returns their path. The original files stay
 // in place until newer ones replace them.
 func (m *Manager) Preserve(ctx context.Context, db *local.Conn, in, source info.Fields) (string, error) {
-	path := filepath.Join(m.cfg.Dir, datadir.AsidePrefix+time.Now().UTC().Format(datadir.AsideTime))
+	path := m.dir.NewPreservedPath()
 	if in[info.Beyond] != "" && source.Contains(in.History(), in.Position()) {
 		return path + ".aof", m.dir.AOF.CopyEnd(path + ".aof")
 	}

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/internal/logerror"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/rdb"
@@ -31,11 +31,6 @@ type Log struct {
 func New(cfg dbhooks.Config, dir *datadir.Dir) *Log {
 	return &Log{cfg: cfg, dir: dir}
 }
-
-const (
-	logTail        = 64 << 10 // bytes that are searched for an error
-	maxErrorLength = 500
-)
 
 var (
 	// serverLine matches the PID, level and message of a line from the server, not from a child.
@@ -90,18 +85,14 @@ func parseLog(text string) (message string, damaged bool) {
 	return cmp.Or(damage, message), damage != ""
 }
 
-func shorten(message string) string {
-	return strings.ToValidUTF8(message[:min(len(message), maxErrorLength)], "?")
-}
-
 // LastError implements redis.Engine.LastError.
 func (l *Log) LastError(output string) string {
 	message, damaged := parseLog(output)
-	l.output.Store(outputError{shorten(message), damaged})
+	l.output.Store(outputError{logerror.Shorten(message), damaged})
 	if message == "" {
 		message, _ = parseLog(l.readLogFile())
 	}
-	return shorten(message)
+	return logerror.Shorten(message)
 }
 
 // Forget discards the finding of LastError, which is not called for a server that works.
@@ -125,7 +116,7 @@ func (l *Log) DescribeDown(st datadir.State, out *model.Instance) {
 			found = outputError{err.Error(), true}
 		}
 	}
-	out.LastError = shorten(found.message)
+	out.LastError = logerror.Shorten(found.message)
 	if !found.damaged || !out.Initialised || !l.dir.HasFiles() {
 		return
 	}
@@ -144,7 +135,7 @@ func (l *Log) readLogFile() string {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(l.cfg.Dir, path)
 	}
-	return files.Tail(path, logTail)
+	return logerror.Tail(path)
 }
 
 // logLinkName is a link in the data directory to the log file that Arguments chose. Only the
