@@ -20,6 +20,9 @@ type BackupTraits struct {
 	NotDuringUpgrade bool `json:"notDuringUpgrade,omitempty"`
 	// NeedsEmpty reports that a restore never replaces data, and so needs a cluster without any.
 	NeedsEmpty bool `json:"needsEmpty,omitempty"`
+	// WALDirectory is the last element of the Disk.Path of a file system that holds only WAL, and
+	// so does not limit the size of restored data.
+	WALDirectory string `json:"walDirectory,omitempty"`
 }
 
 // Backup is a complete backup in a repository.
@@ -332,6 +335,9 @@ type RestorePoint struct {
 	// Needs is what a host must provide to clone the restored data, in the engine's own format: for
 	// PostgreSQL, the tablespaces. It requires FormatHosts. See Instance.CheckedNeeds.
 	Needs string `json:"needs,omitempty"`
+	// Size is the size of the data once the WAL has been replayed, or 0 if the engine has not
+	// measured it. It requires FormatConsents.
+	Size Bytes `json:"size,omitempty"`
 }
 
 // String describes the restore point, to follow "restored from".

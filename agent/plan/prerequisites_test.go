@@ -21,12 +21,13 @@ func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 		"unknown space":                {nil, nil, false, false},
 		"a small disk that compresses": {nil, &model.Disk{Free: 5, Size: 9}, false, true},
 		"a small disk among others":    {new(model.Bytes(11)), &model.Disk{Free: 5, Size: 9}, false, false},
-		"a small disk for the WAL":     {nil, &model.Disk{Path: "/data/pg_wal", Free: 5, Size: 9}, false, false},
+		"a small disk for the WAL":     {nil, &model.Disk{Path: "/data/redo", Free: 5, Size: 9}, false, false},
 	} {
 		x := backedUp(func(b *backupState) { b.Listed, b.Catalog.Backups[0].Size = t0, 10 }).silent("n3", time.Second).
 			document(func(d *model.Document) {
 				d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
-			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: tt.space, Disk: tt.disk} })
+			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: tt.space, Disk: tt.disk} }).
+			service("n2", func(s *model.ServiceStatus) { s.Backups = &model.BackupTraits{WALDirectory: "redo"} })
 		x.s.Restore = &model.Restore{Phase: model.RestorePreparing}
 		preview, err := plan.PreviewRestore(model.Report{Time: t0, State: x.s, View: x.v})
 		x.s.Restore = &model.Restore{Phase: model.RestoreReady, Since: t0, Node: "n2", Slot: "db",
@@ -39,6 +40,25 @@ func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 		}
 		if (preview.SpaceWarning != "") != tt.warned {
 			t.Errorf("%s: got the warning %q", name, preview.SpaceWarning)
+		}
+	}
+}
+
+func TestRestoreJudgesDiskSpaceByTheSizeAfterReplay(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		backup, restored model.Bytes
+		fences           bool
+	}{{22, 462, false}, {22, 365, true}, {462, 22, true}} {
+		x := backedUp(func(b *backupState) { b.Catalog.Backups[0].Size = tt.backup }).silent("n3", time.Second).
+			document(func(d *model.Document) {
+				d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
+			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: new(model.Bytes(365))} })
+		x.s.Restore = &model.Restore{Phase: model.RestoreReady, Since: t0, Node: "n2", Slot: "db",
+			Restored: &model.RestorePoint{Backup: "b1", Size: tt.restored}}
+		d := plan.Next(x.s, x.v, t0)
+		if slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveFenceRestore }) != tt.fences {
+			t.Errorf("%+v: got %s, waits %s", tt, acts(d), waits(d))
 		}
 	}
 }

@@ -251,8 +251,11 @@ func (r restore) whyNotFenced(size model.Bytes) *model.Wait {
 	return r.whyCommitsWouldBlock(size)
 }
 
-// size returns the size of the restored backup, or 0 if it is unknown.
+// size returns the size of the restored data or, failing that, of their backup, or 0.
 func (r restore) size() model.Bytes {
+	if r.Restored != nil && r.Restored.Size > 0 {
+		return r.Restored.Size
+	}
 	if b := r.c.State.BackupSet(r.Second); b != nil && r.Restored != nil {
 		if i := b.Catalog.Index(r.Restored.Backup); i >= 0 {
 			return b.Catalog.Backups[i].Size
@@ -270,7 +273,8 @@ func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 		return nil
 	}
 	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
-		"then lack %s; repair or add a node, publish a lower database.durability, or run `ferryman restore --cancel`", lack)
+		"then lack %s; free disk space, repair or add a node, publish a lower database.durability, or run "+
+		"`ferryman restore --cancel`", lack)
 }
 
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
@@ -293,7 +297,7 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 				n.Name(), size.Human(), d.CloneSpace.Human())
 		// An older agent reports one volume, which may hold only the WAL or a part of the data.
 		case d != nil && d.CloneSpace == nil && d.Disk != nil && d.Disk.Free < size && d.Disk.Size >= size &&
-			path.Base(d.Disk.Path) != "pg_wal":
+			!holdsOnlyWAL(c, d.Disk):
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
 				n.Name(), size.Human(), d.Disk.Free.Human())
 		default:
@@ -306,6 +310,17 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 	return facts.Count(missing, "synchronous replica") + causes
 }
 
+// holdsOnlyWAL reports whether a disk holds none of the data. It asks all services, because an
+// older agent does not report the directory's name.
+func holdsOnlyWAL(c *facts.Cluster, d *model.Disk) bool {
+	for _, svc := range facts.Services(c.Serving) {
+		if svc.Backups != nil && svc.Backups.WALDirectory == path.Base(d.Path) {
+			return true
+		}
+	}
+	return false
+}
+
 // describeSmallDisks returns a warning about the synchronous replicas that describeLackOfClones
 // counts although their disk is smaller than size, or "". It may compress, or be one of several.
 func describeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
@@ -313,7 +328,7 @@ func describeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes)
 	for _, n := range c.Serving {
 		d := c.ServiceOn(n).LastKnown().Detail
 		if n.ID() != source && n.Settings.Synchronous() && d != nil && d.CloneSpace == nil && d.Disk != nil &&
-			d.Disk.Size < size && path.Base(d.Disk.Path) != "pg_wal" {
+			d.Disk.Size < size && !holdsOnlyWAL(c, d.Disk) {
 			disks = append(disks, n.Name()+" has "+d.Disk.Size.Human())
 		}
 	}

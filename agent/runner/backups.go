@@ -301,6 +301,9 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 		if err == nil && w.r.replicatedState().Format < model.FormatHosts {
 			out.Restored.Needs = ""
 		}
+		if err == nil && w.r.replicatedState().Format < model.FormatConsents {
+			out.Restored.Size = 0
+		}
 	case model.OpRestoreActivate:
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil { // the copy may have taken hours
 			setAside, err = w.activateRestore(ctx, job)

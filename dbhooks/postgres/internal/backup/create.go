@@ -27,7 +27,7 @@ import (
 
 // BackupTraits implements dbhooks.BackupEngine.
 func (m *Manager) BackupTraits() model.BackupTraits {
-	return model.BackupTraits{Incremental: true, PointInTime: true}
+	return model.BackupTraits{Incremental: true, PointInTime: true, WALDirectory: wal.DirName}
 }
 
 // PrepareBackups implements dbhooks.BackupEngine.

@@ -180,6 +180,9 @@ func (c *RestoredCopy) finishRecovery(
 	}
 	defer session.Close()
 	point, err := c.reached(ctx, session)
+	if err == nil { // as a clone measures it
+		err = session.Query(ctx, "select to_json(sum(pg_tablespace_size(oid))) from pg_tablespace", &point.Size)
+	}
 	if err == nil && (!c.Target.Time.IsZero() || c.Target.NeedsSearch()) {
 		err = c.checkUnfinishedDrops(ctx, session, point)
 	}
