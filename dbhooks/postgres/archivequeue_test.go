@@ -4,8 +4,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
+	"ferryman/dbhooks/postgres"
 	"ferryman/model"
 )
 
@@ -213,4 +215,97 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 		p.old.ExpireArchiveTimers()
 		return !warnsOfGap(in)
 	})
+}
+
+// Situation: a partitioned primary archives the segment in which its timeline ends. The third node
+// has other bytes after the fork, and queues its copy at a checkpoint after its own promotion.
+func TestManagedBackupArchivingContinuesAfterPartition(t *testing.T) {
+	t.Parallel()
+	for name, managed := range map[string]bool{"two repositories": true, "the user's archive_command": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, archive := newBackupCluster(t, map[string]string{"wal_keep_size": "0"}), t.TempDir()
+			if !managed {
+				c.parameters["archive_command"] = "test ! -f " + archive + "/%f && cp %p " + archive + "/%f"
+			}
+			c.bootstrap(newInstance(t, server(t), nil))
+			old, next, third := c.primary, c.addReplica(), c.addReplica()
+			var second *backupCluster
+			if managed {
+				c.prepare()
+				second = c.addSecond(old, next, third)
+				second.prepareAsSecond(old)
+				c.backUp(old, true)
+			}
+			c.insert(1)
+			for _, n := range []*instance{next, third} {
+				n.awaitAnswer("1", allRows)
+				n.tendTwice()
+			}
+			third.stopWith(syscall.SIGINT)
+			next.promoteAt(2)
+			c.insert(99)
+			last := c.switchSegment()
+			old.archived()
+			old.stopImmediately()
+
+			c.primary, c.epoch = next, 2
+			// A standby that learns of the new timeline before it connects does not stream the end of
+			// the old one, and so does not mark that segment as archived.
+			history := "pg_wal/" + next.ask(currentTimeline) + ".history"
+			third.plantFiles(next.ask("select pg_read_file('"+history+"')")+"\n", history)
+			third.start()
+			third.followAt(2, next)
+			if os.Remove(third.inData("pg_wal/archive_status/"+last+".done")) == nil {
+				t.Log("the standby had to stream the end of the old timeline")
+			}
+			c.insert(2)
+			c.failOver(third)
+			for _, slot := range []*instance{old, next} {
+				third.ask("select pg_drop_replication_slot(slot_name) from pg_replication_slots " +
+					"where slot_name = '" + postgres.Slot(slot.cfg.Address) + "'")
+			}
+			const queued = "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'"
+			third.tendTwice()
+			third.awaitAnswer("0", queued)
+			third.tendTwice() // which finds the inherited backlog archived
+			c.writeSegments(3, 2)
+			third.ask("checkpoint")
+			if status, _ := filepath.Glob(third.inData("pg_wal/archive_status/" + last + ".*")); len(status) == 0 {
+				t.Fatalf("the checkpoint has not queued %s", last)
+			}
+			c.writeSegments(5, 1)
+			third.awaitAnswer("0", queued)
+			third.tendTwice()
+			if in := third.until("it reports", observable); strings.Contains(strings.Join(in.Warnings, " "), "WAL archive") {
+				t.Errorf("got warnings %q", in.Warnings)
+			}
+			if managed {
+				c.prepare()
+				second.prepareAsSecond(third)
+				c.segmentFile(last)
+				second.segmentFile(last)
+				c.restores(model.RestoreTarget{}, "1 2 3 4 5")
+			}
+		})
+	}
+}
+
+func warnsOfRejectedWAL(in model.Instance) bool {
+	return strings.Contains(strings.Join(in.Warnings, "\n"), "has other contents")
+}
+
+func TestSegmentThatDiffersFromTheArchiveIsSaved(t *testing.T) {
+	t.Parallel()
+	p := newArchivingPair(t, true)
+	p.next.rejoins(model.OpClone, p.old, 1)
+	p.old.archived()
+	p.old.plantFiles("", "../blocked")
+	differing, unarchived := p.old.completeSegment(), p.old.completeSegment()
+	p.failOver()
+	succeed(t, os.WriteFile(p.archive+"/"+differing, make([]byte, 16<<20), 0o600))
+	p.next.untilWithUpkeep("archiving continues", func(model.Instance) bool { return p.has(unarchived) })
+	_, err := os.Stat(p.next.cfg.Dir + "/ferryman-rejected/" + differing)
+	succeed(t, err)
+	p.next.untilWithUpkeep("it reports the saved segment", warnsOfRejectedWAL)
 }

@@ -106,6 +106,21 @@ func TestManagedBackupRestoresCluster(t *testing.T) {
 	c.restores(model.RestoreTarget{}, "1 2 3 6")
 }
 
+func TestManagedBackupRestoreReportsWhatTheWALHasAdded(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.backUp(c.primary, true)
+	c.primary.ask("create table large (t char(1000)); insert into large select '' from generate_series(1, 20000)")
+	c.prepare()
+	job := c.job()
+	job.Restore = 1
+	point, err := c.primary.RestoreBackup(c.context(), job)
+	succeed(t, err)
+	if backup := c.catalog().Backups[0].Size; point.Size < backup+16<<20 || point.Size > backup+32<<20 {
+		t.Errorf("got %s, want the backup's %s and a table of 22 MiB", point.Size.Human(), backup.Human())
+	}
+}
+
 // Situation: the primary is destroyed while WAL waits for the archive.
 func TestManagedBackupFailoverLeavesNoGap(t *testing.T) {
 	t.Parallel()
@@ -336,6 +351,7 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	succeed(t, os.RemoveAll(c.primary.cfg.Dir+"/pgbackrest/archive-unreachable"))
 	c.primary.tendTwice() // queues the rejected segment, which later rounds skip
 	c.primary.awaitAnswer("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
+	c.primary.untilWithUpkeep("it reports the saved segment", warnsOfRejectedWAL)
 	c.prepare()
 	before := c.catalog()
 	if before.Gap == "" || len(before.Ranges) != 1 {

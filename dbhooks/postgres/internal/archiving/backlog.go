@@ -57,7 +57,7 @@ func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) err
 	onlyHere := slices.DeleteFunc(slices.Clone(backlog), func(s string) bool {
 		return slices.Contains(*inherited.Load(), s)
 	})
-	if err := m.preserveSegments(p, onlyHere); err != nil {
+	if err := m.preserveSegments(p, unarchivedDir, onlyHere...); err != nil {
 		return fmt.Errorf("commits are waiting for this node, which has the only copy of %d unarchived "+
 			"WAL segments and cannot save them: %w; free some space, or accept a gap in the WAL archive "+
 			"with `kill -QUIT %d`", len(onlyHere), err, p.Pid)
@@ -66,7 +66,7 @@ func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) err
 }
 
 // preserveSegments copies segments out of pg_wal, unless that would fill the disk.
-func (m *Manager) preserveSegments(p *postmaster.Process, segments []string) error {
+func (m *Manager) preserveSegments(p *postmaster.Process, dir string, segments ...string) error {
 	if len(segments) == 0 {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (m *Manager) preserveSegments(p *postmaster.Process, segments []string) err
 		return fmt.Errorf("%s has too little free space", m.cfg.Dir)
 	}
 	for _, segment := range segments {
-		if err := (queue{Manager: m, server: p}).preserve(segment); err != nil {
+		if err := (queue{Manager: m, server: p}).preserve(dir, segment); err != nil {
 			return err
 		}
 	}

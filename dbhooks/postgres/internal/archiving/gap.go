@@ -3,7 +3,9 @@ package archiving
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -62,11 +65,15 @@ func (m *Manager) ReportGap(d *model.Detail) {
 	}
 }
 
-// Warnings returns a warning while the archive may have a gap.
-func (m *Manager) Warnings() []string {
+// Warnings returns warnings while the archive may have a gap, or has rejected segments.
+func (m *Manager) Warnings() (all []string) {
+	if saved := filepath.Join(m.cfg.Dir, pgbackrest.RejectedDir); len(fsutil.Entries(saved)) > 0 {
+		all = append(all, "the WAL archive has other contents for the segments saved in "+saved+", so older "+
+			"backups may not be recoverable past them; take a new backup, then delete that directory")
+	}
 	gap := m.describeGap()
 	if gap == "" {
-		return nil
+		return all
 	}
 	warning := fmt.Sprintf("the WAL archive may lack WAL written by a former primary (segments: "+
 		"%s), so older backups cannot be recovered past that point; take a new "+
@@ -75,7 +82,7 @@ func (m *Manager) Warnings() []string {
 	if saved := filepath.Join(m.cfg.Dir, unarchivedDir); len(fsutil.Entries(saved)) > 0 {
 		warning += "; the segments saved in " + saved + " can be archived by hand"
 	}
-	return []string{warning}
+	return append(all, warning)
 }
 
 // recheckGap forgets segments that the former primary or an operator has archived since.
@@ -93,29 +100,59 @@ func (q queue) recheckGap(ctx context.Context) error {
 
 // isArchived reports whether the archive provably has the segment.
 func (q queue) isArchived(ctx context.Context, segment string) bool {
-	if q.inArchiveDirectory(segment) {
-		return true
+	archived, _ := q.compareWithArchive(ctx, segment)
+	return archived
+}
+
+// compareWithArchive reports whether the archive provably has the segment, and whether the one in
+// pg_wal has the same contents.
+func (q queue) compareWithArchive(ctx context.Context, segment string) (archived, same bool) {
+	own := filepath.Join(q.server.Data, wal.DirName, segment)
+	if path := q.inArchiveDirectory(segment); path != "" {
+		return true, haveSameContents(own, path)
 	}
 	command, err := q.settings.RestoreCommand(ctx, q.server.Data)
 	if err != nil || command == "" {
-		return false
+		return false, false
 	}
 	dir, err := os.MkdirTemp("", serverconf.TrialPrefix)
 	if err != nil {
-		return false
+		return false, false
 	}
 	defer os.RemoveAll(dir)
 	path := filepath.Join(dir, segment)
-	return q.settings.FetchSegment(ctx, command, q.server.Data, segment, path) == nil && q.isComplete(path)
+	archived = q.settings.FetchSegment(ctx, command, q.server.Data, segment, path) == nil && q.isComplete(path)
+	return archived, archived && haveSameContents(own, path)
+}
+
+// haveSameContents reports whether two files can be read and are equal.
+func haveSameContents(a, b string) bool {
+	var sums [2]string
+	for i, path := range []string{a, b} {
+		f, err := os.Open(path)
+		if err != nil {
+			return false
+		}
+		sum := sha256.New()
+		_, err = io.Copy(sum, f)
+		if f.Close(); err != nil {
+			return false
+		}
+		sums[i] = string(sum.Sum(nil))
+	}
+	return sums[0] == sums[1]
 }
 
 // archiveTarget matches the end of a command such as "cp %p /archive/%f".
 var archiveTarget = regexp.MustCompile(`\s["']?(/[^\s"'%]*/)%f["']?\s*$`)
 
-// inArchiveDirectory reports whether archive_command copies to a directory that has the segment.
-func (q queue) inArchiveDirectory(segment string) bool {
-	m := archiveTarget.FindStringSubmatch(q.archiver.Command)
-	return m != nil && q.isComplete(m[1]+segment)
+// inArchiveDirectory returns the segment's path if archive_command copies to a directory that has
+// it, or "".
+func (q queue) inArchiveDirectory(segment string) string {
+	if m := archiveTarget.FindStringSubmatch(q.archiver.Command); m != nil && q.isComplete(m[1]+segment) {
+		return m[1] + segment
+	}
+	return ""
 }
 
 func (q queue) isComplete(path string) bool {

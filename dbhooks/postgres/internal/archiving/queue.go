@@ -101,17 +101,18 @@ type observations struct {
 	observed Progress // in the last round
 }
 
-// TendQueue makes a promoted server archive the segments that it inherited.
+// TendQueue makes a promoted server archive the segments that it inherited, and keeps those of
+// earlier timelines from blocking any server's archiver.
 func (m *Manager) TendQueue(ctx context.Context, in session.Info, p *postmaster.Process) error {
 	mark := fsutil.LoadRecord[Mark](m.cfg.Dir, MarkName)
 	promoted := mark.Timeline < in.Timeline
 	inherits := !in.Replica && mark.System == in.System && (promoted || mark.InheritedBefore > 0)
 	recheck := time.Since(m.upkeep.gapChecked) >= gapCheckEvery && len(m.Gap()) > 0
 	q := queue{Manager: m, server: p}
-	partial := !in.Replica && slices.ContainsFunc(fsutil.Entries(q.dir()), func(name string) bool {
-		return strings.HasSuffix(name, wal.PartialSuffix+".ready")
+	earlier := slices.ContainsFunc(fsutil.Entries(q.dir()), func(name string) bool {
+		return strings.HasSuffix(name, ".ready") && name < fmt.Sprintf("%08X", in.Timeline)
 	})
-	if !inherits && !recheck && !partial {
+	if !inherits && !recheck && !earlier {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
@@ -124,23 +125,25 @@ func (m *Manager) TendQueue(ctx context.Context, in session.Info, p *postmaster.
 	if err := c.Query(ctx, archiverQuery, &q.archiver); err != nil {
 		return err
 	}
-	if err := q.skipRejectedPartial(); err != nil || !inherits && !recheck {
-		return err
-	}
-	switch {
-	case q.Mode == "off":
+	if q.Mode == "off" {
 		return fsutil.RemoveFiles(m.cfg.Dir, MarkName, GapName)
-	case !inherits:
+	}
+	history := wal.ReadBranches(p.Data, in.Timeline)
+	switch err = q.skipRejected(ctx, in.Timeline, history); {
+	case err != nil:
+	case !inherits && recheck:
 		return q.recheckGap(ctx)
+	case !inherits:
+		return nil
 	case promoted:
-		segments := mark.inheritedSegments(wal.ReadBranches(p.Data, in.Timeline), q.SegmentSize)
+		segments := mark.inheritedSegments(history, q.SegmentSize)
 		// If both are empty, this node was also the previous primary and inherited no segments.
 		if mark.Unarchived != 0 || len(segments) > 0 {
 			mark.InheritedBefore = in.Timeline
 		}
 		err = q.enqueue(ctx, segments)
 	default:
-		err = q.skipRejected(ctx, q.queuedBefore(mark.InheritedBefore))
+		err = q.abandonBlocking(q.queuedBefore(mark.InheritedBefore))
 	}
 	if err != nil {
 		return fmt.Errorf("cannot archive the former primary's WAL: %w", err)
@@ -176,6 +179,11 @@ type queue struct {
 
 func (q queue) dir() string { return statusDir(q.server.Data) }
 
+// isScripted reports whether archive_command is Ferryman's.
+func (q queue) isScripted() bool {
+	return q.Command == pgbackrest.ArchiveCommand(q.settings.ArchiveDir())
+}
+
 var readySegment = regexp.MustCompile(`^[0-9A-F]{24}\.ready$`)
 
 // queuedBefore returns the queued segments of earlier timelines, oldest first.
@@ -191,13 +199,13 @@ func (q queue) queuedBefore(timeline uint32) (segments []string) {
 // enqueue queues the segments that this server has, and records the others as a gap.
 func (q queue) enqueue(ctx context.Context, segments []string) error {
 	// The standby has archived them itself. Only Ferryman's script skips archiving on a replica.
-	if q.Mode == "always" && q.Command != pgbackrest.ArchiveCommand(q.settings.ArchiveDir()) {
+	if q.Mode == "always" && !q.isScripted() {
 		return nil
 	}
 	var present, missing []string
 	for _, name := range segments {
 		switch {
-		case q.inArchiveDirectory(name):
+		case q.inArchiveDirectory(name) != "":
 		case fsutil.Exists(filepath.Join(q.server.Data, wal.DirName, name)):
 			present = append(present, name)
 		default:
@@ -214,25 +222,58 @@ func (q queue) enqueue(ctx context.Context, segments []string) error {
 	return q.addGap(missing)
 }
 
-// skipRejectedPartial keeps a partial segment from blocking the archiver. Another server that was
-// promoted within the same segment has taken its name. Recovery never reads such a file, because
-// the first segment of the new timeline holds the same WAL.
-func (q queue) skipRejectedPartial() error {
-	if !strings.HasSuffix(q.Failing, wal.PartialSuffix) || !fsutil.HasAny(q.dir(), q.Failing+".ready") {
+// skipRejected keeps files of earlier timelines from blocking the archiver. Another server may have
+// archived them, and many commands refuse to overwrite a file. Ferryman's script deals with
+// segments itself, because one of its two repositories may still need them.
+func (q queue) skipRejected(ctx context.Context, timeline uint32, history []wal.Branch) error {
+	queued := q.queuedBefore(timeline)
+	switch first := slices.Index(queued, q.Failing); {
+	case strings.HasSuffix(q.Failing, wal.PartialSuffix) && fsutil.HasAny(q.dir(), q.Failing+".ready"):
+		return q.setStatus([]string{q.Failing}, ".ready", ".done") // it is superseded too
+	case first < 0 || q.isScripted():
 		return nil
+	default:
+		queued = queued[first:]
 	}
-	return q.setStatus([]string{q.Failing}, ".ready", ".done")
+	for _, segment := range queued {
+		if !isSuperseded(segment, history, q.SegmentSize) {
+			archived, same := q.compareWithArchive(ctx, segment)
+			if !archived {
+				return nil
+			}
+			if !same {
+				if err := q.preserveSegments(q.server, pgbackrest.RejectedDir, segment); err != nil {
+					return err
+				}
+			}
+		}
+		q.upkeep.failingSince = time.Time{}
+		if err := q.setStatus([]string{segment}, ".ready", ".done"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isSuperseded reports whether the history leaves a segment's timeline before the end of the
+// segment. Each server then has other bytes after the fork, and recovery reads the later timeline's
+// file, which has the same WAL up to the fork.
+func isSuperseded(segment string, history []wal.Branch, size uint64) bool {
+	return slices.ContainsFunc(history, func(b wal.Branch) bool {
+		last := wal.SegmentName(b.Timeline, b.End, size)
+		return segment[:8] == last[:8] && segment >= last
+	})
 }
 
 // rejectedFor is how long inherited segments may block the archiver.
 const rejectedFor = 10 * time.Minute
 
-// skipRejected keeps inherited segments from blocking the archiver until the disk is full. The
-// former primary may have archived some of them, and many commands refuse to overwrite a file.
+// abandonBlocking keeps an inherited segment from blocking the archiver until the disk is full, if
+// the archive cannot show whether it has that segment.
 //
 // An archive that has been down since the promotion loses nothing here: the archiver then fails on
 // the new timeline's history file, which comes first.
-func (q queue) skipRejected(ctx context.Context, queued []string) error {
+func (q queue) abandonBlocking(queued []string) error {
 	since := &q.upkeep.failingSince
 	if q.Failing == "" {
 		*since = time.Time{}
@@ -245,31 +286,26 @@ func (q queue) skipRejected(ctx context.Context, queued []string) error {
 	if since.IsZero() {
 		*since = time.Now()
 	}
-	skip := 0
-	for skip < len(queued) && q.isArchived(ctx, queued[skip]) {
-		skip++
+	if time.Since(*since) < rejectedFor {
+		return nil
 	}
-	if skip == 0 && time.Since(*since) >= rejectedFor {
-		skip = 1
-		if err := q.preserve(queued[0]); err != nil {
-			return err
-		}
-		if err := q.addGap(queued[:skip]); err != nil {
-			return err
-		}
+	if err := q.preserve(unarchivedDir, queued[0]); err != nil {
+		return err
 	}
-	if skip > 0 {
-		*since = time.Time{}
+	if err := q.addGap(queued[:1]); err != nil {
+		return err
 	}
-	return q.setStatus(queued[:skip], ".ready", ".done")
+	*since = time.Time{}
+	return q.setStatus(queued[:1], ".ready", ".done")
 }
 
 // unarchivedDir, in Config.Dir, holds the skipped segments until an operator deletes them.
 const unarchivedDir = "ferryman-unarchived"
 
-// preserve copies a segment that the server will recycle although it may not be archived.
-func (q queue) preserve(segment string) error {
-	dir := filepath.Join(q.cfg.Dir, unarchivedDir)
+// preserve copies a segment that the server will recycle although it may not be archived, to a
+// directory in Config.Dir.
+func (q queue) preserve(dir, segment string) error {
+	dir = filepath.Join(q.cfg.Dir, dir)
 	if err := errors.Join(os.MkdirAll(dir, 0o700), fsutil.RemoveFiles(dir, segment)); err != nil {
 		return err
 	}

@@ -29,6 +29,10 @@ const (
 	droppedName  = "archive-dropped" // the last file that was discarded
 )
 
+// RejectedDir, beside Tool.Dir, holds the segments of earlier timelines for which an archive has
+// other contents, until an operator deletes them.
+const RejectedDir = "ferryman-rejected"
+
 // OwnerPath returns the name of the stanza's owner record in the repository. The record is JSON
 // with a member "cluster", indented as by json.MarshalIndent.
 func OwnerPath(stanza string) string { return "ferryman/" + stanza + "/owner.json" }

@@ -190,13 +190,37 @@ func TestSlowSecondRepositoryDoesNotHoldUpAShutdown(t *testing.T) {
 	}
 }
 
-func TestPushScriptAcceptsAnotherNodesEndOfTimeline(t *testing.T) {
-	s := newFakeServer(t, 1, 9*gibibyte)
-	s.must(UseOnlySecond(s.first.Dir))
-	s.configure(s.second, rejects, DiskBacklog)
-	s.write("pg_wal/00000003"+segmentName(0)[8:], "")
-	if got := outcome(s.push(), s.second); got != archived {
-		t.Errorf("the segment was %s, want it to count as archived", got)
+func TestPushScriptPassesOverRejectedSegmentsOfEarlierTimelines(t *testing.T) {
+	for name, tt := range map[string]struct {
+		history, want string // the history file of timeline 3, if the server is on it
+		free          int
+		second, saved bool
+	}{
+		"the current timeline":          {"", retried, 9, false, false},
+		"the fork is in the segment":    {"1\t0/63FFFFF\treason\n\n2\t1/0\treason\n", archived, 9, false, false},
+		"the same in the second":        {"1\t0/28\treason\n", archived, 9, true, false},
+		"the fork is after the segment": {"1\t0/6400000\treason\n", archived, 9, true, true},
+		"no space to save it":           {"1\t1/0\treason\n", retried, 1, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newFakeServer(t, 1, tt.free*gibibyte)
+			s.write("bin/cp", "#!/bin/sh\nexec ln \"$@\"") // the segment is large
+			tool := s.first
+			if tt.second {
+				tool = s.second
+				s.must(UseOnlySecond(s.first.Dir))
+			}
+			s.configure(tool, rejects, DiskBacklog)
+			if tt.history != "" {
+				s.write("pg_wal/00000003.history", tt.history)
+				s.write("pg_wal/000000030000000100000005", "")
+			}
+			got := outcome(s.push(), tool)
+			_, err := os.Stat(filepath.Join(s.data, RejectedDir, segmentName(0)))
+			if got != tt.want || (err == nil) != tt.saved {
+				t.Errorf("the segment was %s, want %s; its copy: %v", got, tt.want, err)
+			}
+		})
 	}
 }
 

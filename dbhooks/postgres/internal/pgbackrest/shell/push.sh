@@ -23,21 +23,46 @@ exclusively() {
 	({ flock 8 || [ ! -e standby.signal ]; } && "$@") 9>&- 8>>"$shared_lock"
 }
 
-# is_superseded reports whether a later timeline begins in a segment. Each standby then has other
-# bytes after the end of the earlier timeline, and recovery reads the later one's file.
-is_superseded() {
-	for last in pg_wal/????????"${1#????????}"; do :; done
-	[ -e "$last" ] && [ "$last" != "pg_wal/$1" ]
+# is_inherited reports whether a segment is of an earlier timeline than the server's, and sets
+# timeline to the server's.
+is_inherited() {
+	for newest in pg_wal/????????????????????????; do :; done
+	newest=${newest##*/}
+	timeline=${newest%????????????????}
+	[ ${#1} -eq 24 ] && [ "${1#"$timeline"}" = "$1" ] && [ -r "pg_wal/$timeline.history" ]
 }
 
+# is_superseded reports whether the server's history leaves an inherited segment's timeline before
+# the end of the segment. Each server then has other bytes after the fork, and recovery reads the
+# later timeline's file.
+is_superseded() {
+	size=$(stat -c %s "pg_wal/$1") || return
+	number=${1#????????}
+	end=$(((0x${number%????????} << 32) + (0x${number#????????} + 1) * size))
+	while read -r ancestor fork _; do
+		[ "$ancestor" = $((0x${1%"$number"})) ] || continue
+		[ $(((0x${fork%/*} << 32) + 0x${fork#*/})) -lt $end ]
+		return
+	done <"pg_wal/$timeline.history"
+	return 1
+}
+
+# save_rejected keeps a segment whose name the repository has given to other WAL.
+save_rejected() {
+	case $messages in *'a different checksum'* | *'duplicates found'*) ;; *) return 1 ;; esac
+	saved=${dir%/*}/ferryman-rejected
+	mkdir -p "$saved" && measure_disk "$saved" && [ $spare -gt 0 ] &&
+		cp "pg_wal/$1" "$saved/$1.$$" && sync "$saved/$1.$$" && mv "$saved/$1.$$" "$saved/$1" &&
+		sync "$saved" "${dir%/*}"
+}
+
+# push_one lets no segment of an earlier timeline block the archiver. One of the current timeline
+# must, because the repository would otherwise seem to be working.
 push_one() {
 	limit="timeout --foreground -s KILL $patience"
-	if ! messages=$(exclusively backrest archive-push "pg_wal/$1" 2>&1); then
-		case $home:$messages in
-		"$dir/second:"*'a different checksum'* | "$dir/second:"*'duplicates found'*) is_superseded "$1" ;;
-		*) false ;;
-		esac || record_failure || return
-	fi
+	messages=$(exclusively backrest archive-push "pg_wal/$1" 2>&1) ||
+		{ is_inherited "$1" && { is_superseded "$1" || save_rejected "$1"; }; } ||
+		record_failure || return
 	rm -f "$failed"
 }
 
