@@ -1,12 +1,15 @@
 package postgres_test
 
 import (
+	"errors"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -108,4 +111,95 @@ func TestRewindIsRepeatedAfterALostLink(t *testing.T) {
 		t.Errorf("got the error %v without a blocker", err)
 	}
 	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
+}
+
+// partition relays connections to a server. Those that were open at the cut stay silent for ever, as
+// TCP's backoff keeps them for a while after a real partition.
+type partition struct {
+	address string
+	mu      sync.Mutex
+	cut     bool
+	links   [][2]net.Conn // the client's side and the server's
+}
+
+func newPartition(t *testing.T, target string) *partition {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	succeed(t, err)
+	p := &partition{address: listener.Addr().String()}
+	var acceptor, relays sync.WaitGroup
+	relay := func(to, from net.Conn) {
+		if _, err := io.Copy(to, from); !errors.Is(err, os.ErrDeadlineExceeded) {
+			to.Close()
+		}
+	}
+	acceptor.Go(func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			p.mu.Lock()
+			if p.cut {
+				relays.Go(func() { // never answers
+					defer client.Close()
+					_, _ = io.Copy(io.Discard, client)
+				})
+			} else if server, err := net.Dial("tcp", target); err == nil {
+				p.links = append(p.links, [2]net.Conn{client, server})
+				relays.Go(func() { relay(client, server) })
+				relays.Go(func() { relay(server, client) })
+			}
+			p.mu.Unlock()
+		}
+	})
+	t.Cleanup(func() {
+		listener.Close()
+		acceptor.Wait()
+		for _, link := range p.links {
+			link[0].Close()
+			link[1].Close()
+		}
+		relays.Wait()
+	})
+	return p
+}
+
+func (p *partition) set(cut bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.cut = cut; cut {
+		for _, link := range p.links {
+			_ = errors.Join(link[0].SetDeadline(time.Now()), link[1].SetDeadline(time.Now())) // some are closed
+		}
+	}
+}
+
+func TestFirstRoundAfterAPartitionReplacesTheDeadConnection(t *testing.T) {
+	t.Parallel()
+	for name, senderExits := range map[string]bool{"the WAL sender has exited": true, "it still holds the slot": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			primary, n := pair(t, server(t), nil)
+			link := newPartition(t, primary.cfg.Address)
+			n.must(model.OpFollow, model.Args{Epoch: 1, From: link.address})
+			primary.must(model.OpSync, model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{n.cfg.Address}}})
+			n.tendTwice()
+			link.set(true)
+			primary.ask("set synchronous_commit = local; create table t ()")
+			cut, length := time.Now(), 12*time.Second
+			if senderExits {
+				length = 3 * time.Second
+				primary.ask("select pg_terminate_backend(pid) from pg_stat_replication where state = 'streaming'")
+			}
+			if n.Due(); n.Tend(t.Context()) == nil {
+				t.Fatal("the primary was reached during the partition")
+			}
+			n.until("the partition has lasted", func(model.Instance) bool { return time.Since(cut) > length })
+			link.set(false)
+			succeed(t, n.Tend(t.Context()))
+			if !primary.acknowledged(20 * time.Second) { // the servers' own timeouts are 60 s
+				t.Error("commits still wait for the dead connection")
+			}
+		})
+	}
 }

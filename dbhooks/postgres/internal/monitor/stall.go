@@ -2,6 +2,8 @@ package monitor
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"syscall"
 	"time"
 
@@ -13,6 +15,8 @@ import (
 const (
 	// stallTime is how long the primary must be ahead of a receiver that makes no progress.
 	stallTime = 10 * time.Second
+	// timelineSwitchTime is how long a live receiver may be without its slot between two timelines.
+	timelineSwitchTime = 2 * time.Second
 	// MaxSilence is PostgreSQL's default wal_receiver_timeout, in seconds.
 	MaxSilence = 60
 )
@@ -75,10 +79,41 @@ func (m *Monitor) CheckStream(ctx context.Context, in session.Info, primary *ses
 		return err
 	}
 	flushed, err := wal.ParseLSN(row[2])
-	if err != nil || !m.NoteStall(in, flushed > max(in.Received, in.LSN)) {
+	if err != nil {
 		return err
 	}
-	return fsutil.Ignore(syscall.Kill(in.Receiver.PID, syscall.SIGTERM), syscall.ESRCH)
+	missing := flushed > max(in.Received, in.LSN)
+	dead, err := closeDeadSender(ctx, in, primary, missing)
+	if stalled := m.NoteStall(in, missing); !stalled && !dead {
+		return err
+	}
+	return errors.Join(err, fsutil.Ignore(syscall.Kill(in.Receiver.PID, syscall.SIGTERM), syscall.ESRCH))
+}
+
+// closeDeadSender reports whether the primary's side shows that the receiver's connection is dead,
+// and then frees the slot. After a partition, TCP's backoff delays both sides for about as long
+// again.
+func closeDeadSender(ctx context.Context, in session.Info, primary *session.Client, missing bool) (bool, error) {
+	r := in.Receiver
+	if r.Slot == "" || r.Silence < timelineSwitchTime.Seconds() {
+		return false, nil
+	}
+	var sender struct {
+		PID     int
+		Replied session.Instant // by this host's clock
+	}
+	err := primary.Query(ctx, `select json_build_object('pid', max(pid), 'replied', extract(epoch from max(reply_time)))
+		from pg_stat_replication join pg_replication_slots on pid = active_pid
+		where slot_name = `+session.Literal(r.Slot), &sender)
+	if err != nil || sender.PID == 0 {
+		return err == nil, err
+	}
+	unheard := in.ReplyInterval > 0 && !sender.Replied.IsZero() &&
+		time.Since(sender.Replied.Time).Seconds() >= stallTime.Seconds()+in.ReplyInterval
+	if !missing || !unheard || r.Silence < stallTime.Seconds() {
+		return false, nil
+	}
+	return true, primary.Query(ctx, fmt.Sprintf("select pg_terminate_backend(%d)", sender.PID), nil)
 }
 
 // SuspectsStall reports whether the WAL receiver was missing WAL at the last check.

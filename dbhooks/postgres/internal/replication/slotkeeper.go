@@ -249,6 +249,9 @@ func (k *SlotKeeper) tendStandby(
 	if err != nil {
 		var unreachable *net.OpError
 		k.monitor.NoteStall(in, errors.As(err, &unreachable) && in.Receiver.Silence > monitor.MaxSilence)
+		if unreachable != nil || ctx.Err() != nil || session.IsStartingOrStopping(err) {
+			k.MakeDue() // commits may wait for this standby as soon as the primary is back
+		}
 		return nil, err
 	}
 	defer primary.Close()

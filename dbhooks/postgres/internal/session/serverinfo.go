@@ -66,6 +66,7 @@ type Receiver struct {
 	Latest  wal.LSN `json:"latest"`
 	Host    string  `json:"host"`
 	Port    int     `json:"port"`
+	Slot    string  `json:"slot"`
 	Heard   Instant `json:"heard"`   // when its last message arrived
 	Silence float64 `json:"silence"` // seconds since then
 	Timeout float64 `json:"timeout"` // wal_receiver_timeout, in seconds
@@ -106,7 +107,7 @@ const infoQuery = `select json_build_object(
 	'received', pg_last_wal_receive_lsn(),
 	'committed', extract(epoch from pg_last_xact_replay_timestamp()),
 	'receiver', (select json_build_object('status', status, 'latest', latest_end_lsn, 'host', sender_host, 'port', sender_port,
-			'pid', pid, 'heard', extract(epoch from last_msg_receipt_time),
+			'pid', pid, 'slot', slot_name, 'heard', extract(epoch from last_msg_receipt_time),
 			'silence', extract(epoch from now() - last_msg_receipt_time),
 			'timeout', extract(epoch from current_setting('wal_receiver_timeout')::interval))
 		from pg_stat_wal_receiver where last_msg_send_time <> last_msg_receipt_time ` +
