@@ -170,7 +170,9 @@ func TestFailedCloneExplainsAndCleansUp(t *testing.T) {
 	refused := func(why string) {
 		t.Helper()
 		_, err := n.try(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
-		failsWith(t, err, why)
+		if failsWith(t, err, why); !strings.Contains(model.Brief(err.Error()), why) {
+			t.Errorf("status would omit %q from %q", why, err)
+		}
 		n.leftNoCopies(space)
 		if in, err := n.Status(t.Context()); err != nil || !in.Running || in.Initialised {
 			t.Errorf("got %+v, %v; want a unit that still waits for a clone", in, err)
@@ -189,6 +191,7 @@ func TestFailedCloneExplainsAndCleansUp(t *testing.T) {
 	succeed(t, os.WriteFile(large, nil, 0o200), os.Truncate(large, 15<<40))
 	refused("free disk space")
 	succeed(t, os.Truncate(large, 1))
+	refused("base/1/large")
 	refused("make that file readable")
 
 	primary.must(model.OpFence, model.Args{Epoch: 1})

@@ -45,9 +45,20 @@ func RunLong(ctx context.Context, output *Transcript, path string, env []string,
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = slices.Concat(Environment, env), "/", output, output
 	if err := fsutil.Ignore(cmd.Run(), exec.ErrWaitDelay); err != nil {
 		return fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err),
-			strings.TrimSpace(output.String()))
+			causeFirst(output.String()))
 	}
 	return nil
+}
+
+var toolError = regexp.MustCompile(`(?m)^\w+: (error|fatal): .*\n?`)
+
+// causeFirst moves the first error of a PostgreSQL tool to the start of its output. Status shows
+// only the first and the last line, which are usually about progress and cleaning up.
+func causeFirst(output string) string {
+	if at := toolError.FindStringIndex(output); at != nil {
+		output = strings.TrimSpace(output[at[0]:at[1]]) + "\n" + output[:at[0]] + output[at[1]:]
+	}
+	return strings.TrimSpace(output)
 }
 
 // Transcript keeps the end of a long-running program's output, and its progress.
