@@ -88,6 +88,26 @@ func majorSituations(t *testing.T) map[string]model.State {
 	return m
 }
 
+// Losing the latest transactions needs a second request, made after the operator has seen that loss.
+func TestUndoOfALaggingReserveNeedsASecondConsent(t *testing.T) {
+	t.Parallel()
+	m := majorSituations(t)
+	lags := model.MajorFindings{Losses: []string{"the latest transactions"}, Behind: true}
+	check := func(s model.State) model.State { return ran(t, s, model.OpReserveCheck, lags, "n3") }
+	consent := ask(model.RequestUndoMajor, func(r *request) { r.AcceptLoss = true })
+	warned, longAgo := check(m["consenting"]), check(m["consenting"])
+	longAgo.Major.Undo.At = t0.Add(-time.Hour)
+	fence := enter(model.MajorUndoing, "")
+	const refused = "has not shown that it has all changes"
+	try(t, []row{
+		{"one consent", warned, fence, refused},
+		{"two consents before the warning", check(apply(t, m["consenting"], consent)), fence, refused},
+		{"a consent after the warning", check(apply(t, warned, consent)), fence, ""},
+		{"a request without consent after it", check(apply(t, warned, ask(model.RequestUndoMajor, nil))), fence, refused},
+		{"a consent an hour after it", check(apply(t, longAgo, consent)), fence, refused},
+	})
+}
+
 func TestMajorUpgradeRefusals(t *testing.T) {
 	t.Parallel()
 	m := majorSituations(t)

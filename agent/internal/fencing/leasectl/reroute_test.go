@@ -1,11 +1,50 @@
 package leasectl
 
 import (
+	"context"
+	"errors"
+	"math"
 	"testing"
 	"time"
 
+	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/rpc"
 	"ferryman/model"
 )
+
+// caughtUpPeers is a network whose members have applied the whole Raft log.
+type caughtUpPeers struct{ peers.Network }
+
+type caughtUpPeer struct{ peers.Peer }
+
+func (caughtUpPeers) Peer(string, string) (peers.Peer, error) { return caughtUpPeer{}, nil }
+
+func (caughtUpPeer) Status(context.Context, uint64, time.Duration) (model.NodeStatus, error) {
+	return model.NodeStatus{Applied: math.MaxUint64}, nil
+}
+
+// A new Raft leader waits a whole lease before a failover, so only the current primary may cause one.
+func TestLeadershipIsTransferredOnlyForTheCurrentPrimary(t *testing.T) {
+	withManager(t, func(t *testing.T, f *fixture) {
+		f.cfg.Group.Network = caughtUpPeers{}
+		reroute := func(epoch uint64, edit func(*model.State)) error {
+			f.setState(func(s *model.State) {
+				s.Members["n2"] = model.Member{ID: "n2", Name: "n2", Want: model.WantActive}
+				edit(s)
+			})
+			f.Granter.Lead()
+			time.Sleep(ttl / 2) // the renewal is overdue
+			return f.Reroute(f.from("n2"), rpc.RenewRequest{Epoch: epoch})
+		}
+		if err := reroute(2, unchanged); !errors.Is(err, errFutileTransfer) {
+			t.Fatalf("for a former primary: got %v", err)
+		}
+		if err := reroute(3, inFailover); !errors.Is(err, errFutileTransfer) {
+			t.Fatalf("during a failover: got %v", err)
+		}
+		must(t, reroute(3, unchanged))
+	})
+}
 
 func TestFailoverUnblocksCommits(t *testing.T) {
 	now := time.Now()

@@ -99,6 +99,52 @@ func TestKeyGoesOnlyToDatabaseHostsWithThePassword(t *testing.T) {
 	}
 }
 
+// answering is a member that accepts any request, and replies with the given proof.
+type answering struct {
+	proof    func(rpc.SecretsRequest) []byte
+	received *[]rpc.BackupSecret
+}
+
+func (a answering) ExchangeSecrets(_ context.Context, req rpc.SecretsRequest) (rpc.SecretsReply, error) {
+	*a.received = append(*a.received, req.Backups...)
+	return rpc.SecretsReply{Proof: a.proof(req)}, nil
+}
+
+// Each side must check the other's proof by itself, because the other side may check nothing.
+func TestEachSideChecksThePasswordProof(t *testing.T) {
+	c := newCluster(t)
+	if err := c.rounds(t, "n1"); err != nil {
+		t.Fatal(err)
+	}
+	n1, secrets := c.nodes["n1"], []rpc.BackupSecret{{Name: dbhooks.EncryptionKeyFile, Content: []byte("a")}}
+	c.passwords["n2"] = "a guess"
+	for name, proof := range map[string]func(side string, req rpc.SecretsRequest) []byte{
+		"none":     func(string, rpc.SecretsRequest) []byte { return nil },
+		"n1's own": func(_ string, req rpc.SecretsRequest) []byte { return req.Proof },
+		"another password": func(side string, _ rpc.SecretsRequest) []byte {
+			p, _ := c.nodes["n2"].proof(side, "n2", "n1")
+			return p
+		},
+	} {
+		req := rpc.SecretsRequest{Authority: c.state.DatabaseCA.Current, Backups: secrets}
+		req.Proof, _ = n1.proof("request", "n1", "n2")
+		req.Proof = proof("request", req)
+		if reply, err := (link{"n2", n1}).ExchangeSecrets(t.Context(), req); !errors.Is(err, model.ErrRefused) || reply.Key != nil {
+			t.Errorf("a request with the proof %s: got %v and a key of %d bytes", name, err, len(reply.Key))
+		}
+		var received []rpc.BackupSecret
+		n1.Dial = func(string, string) (rpc.SecretsExchanger, error) {
+			return answering{func(req rpc.SecretsRequest) []byte { return proof("reply", req) }, &received}, nil
+		}
+		if err := n1.ShareSecrets(t.Context(), rpc.Secrets{Backups: secrets}); !errors.Is(err, model.ErrRefused) || received != nil {
+			t.Errorf("a reply with the proof %s: got %v, and %d secrets were sent", name, err, len(received))
+		}
+	}
+	if stored, _ := os.ReadDir(n1.BackupsDir); len(stored) > 0 {
+		t.Errorf("n1 has stored %v", stored)
+	}
+}
+
 func TestRotation(t *testing.T) {
 	c, all := newCluster(t), []string{"n1", "n2", "n3"}
 	ask := func(kind model.RequestKind) error { return c.request(t.Context(), model.Request{Kind: kind}) }
