@@ -203,6 +203,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		},
 		Before: func(ctx context.Context, s model.Step) { n.hooks.BeforeStep(ctx, s) },
 		Paused: n.paused, Repository: n.repository, State: func() model.State { return n.group.State() },
+		StateChanged:  n.group.Store.Changed,
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
 		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {
 			return heartbeat.CheckRestore(ctx, n.heartbeat.Engine, n.group.State(), job)

@@ -57,6 +57,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	}
 	addProblem(n.group.Raft.Slow())
 	addProblem(n.heartbeat.Problem())
+	st.RepositoryError = n.heartbeat.RepositoryError(s)
 	addProblem(n.configCheck.Latest())
 	addProblem(n.mountCheck.Latest())
 	addProblem(n.hooks.Problem(s))

@@ -92,6 +92,22 @@ tests:
               summary: "The primary of orders is down and has not been replaced (primary-lost); see `ferryman status`."
               runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
+  # The primary's host was shut down, and its lease was extended.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_waits{cluster="orders", code="failover-postponed", rule="primary"}', values: '1x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: FerrymanFailoverPostponed
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: critical}
+            exp_annotations:
+              summary: >-
+                The primary of orders was shut down without a switchover, and its failover is postponed. Start its
+                host, or make sure that it is down and run `ferryman failover --primary-is-dead`, which loses the rows of unlogged
+                tables, logical replication slots and any writes that were not replicated.
+              runbook: docs/operations/troubleshooting.md#a-host-is-lost
+
   # Configured but not active. The other clusters are manual, or active.
   - interval: 1m
     input_series:
@@ -416,6 +432,7 @@ tests:
       - {eval_time: 119m, alertname: FerrymanNoLeader}
       - {eval_time: 119m, alertname: FerrymanNoWritablePrimary}
       - {eval_time: 119m, alertname: FerrymanPrimaryLost}
+      - {eval_time: 119m, alertname: FerrymanFailoverPostponed}
       - {eval_time: 119m, alertname: FerrymanFailoverNotInForce}
       - {eval_time: 119m, alertname: FerrymanGuardMissing}
       - {eval_time: 119m, alertname: FerrymanRolloutHalted}

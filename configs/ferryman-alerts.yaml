@@ -50,6 +50,17 @@ groups:
           summary: "The primary of {{ $labels.cluster }} is down and has not been replaced ({{ $labels.code }}); see `ferryman status`."
           runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
+      - alert: FerrymanFailoverPostponed
+        expr: max by (cluster) (ferryman_waits{code="failover-postponed"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The primary of {{ $labels.cluster }} was shut down without a switchover, and its failover is postponed. Start its
+            host, or make sure that it is down and run `ferryman failover --primary-is-dead`, which loses the rows of unlogged
+            tables, logical replication slots and any writes that were not replicated.
+          runbook: docs/operations/troubleshooting.md#a-host-is-lost
+
       - alert: FerrymanFailoverNotInForce
         expr: >-
           max by (cluster) (ferryman_failover_automatic) > max by (cluster) (ferryman_failover_in_force)

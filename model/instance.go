@@ -170,6 +170,9 @@ type Instance struct {
 	// Unreplicated lists what only this primary has, so that a switchover would lose it and a clean
 	// restart would not. Each entry is a noun phrase: "logical replication slot cdc".
 	Unreplicated []string `json:"unreplicated,omitempty"`
+	// Volatile lists what the running server has and a restart would lose, such as Redis users that
+	// were never saved. Each entry is a sentence that ends with its remedy.
+	Volatile []string `json:"volatile,omitempty"`
 	// Archive is reported by a primary that archives its log to the backup repository.
 	Archive *ArchiveStatus `json:"archive,omitempty"`
 	// SecondArchive is the same for the second repository. The nodes of a standby cluster report it
@@ -267,6 +270,9 @@ type ServiceStatus struct {
 	// Probes are this node's attempts to connect to the same service on the other members. They are
 	// made only during a write outage with required durability, and not by older agents.
 	Probes []Probe `json:"probes,omitempty"`
+	// Peers is the latest routine check of the same connections. It is nil from older agents, and for
+	// an engine that cannot make it.
+	Peers *PeerCheck `json:"peers,omitempty"`
 	// Spare reports that the Topology does not want the service to run, so that it does not count
 	// toward the node's health.
 	Spare bool `json:"spare,omitempty"`
@@ -310,6 +316,22 @@ func (s ServiceStatus) ProbeOf(address string) (Probe, bool) {
 		}
 	}
 	return Probe{}, false
+}
+
+// PeerCheck says to which of the other members' databases a host cannot connect.
+type PeerCheck struct {
+	// Failed maps the address of each such database to the error.
+	Failed map[string]string `json:"failed,omitempty"`
+	// Switchover is Switchover.Began of the last switchover during which the candidate was checked.
+	Switchover time.Time `json:"switchover,omitzero"`
+}
+
+// PeerError returns why the host of s could not connect to the database at address, or "".
+func (s ServiceStatus) PeerError(address string) string {
+	if s.Peers == nil || s.Stale {
+		return ""
+	}
+	return s.Peers.Failed[address]
 }
 
 // NodeStatus is an agent's report on its own node.
@@ -364,6 +386,8 @@ type NodeStatus struct {
 	Certificate *Certificate `json:"certificate,omitempty"`
 	// Host describes the operating system; nil from older agents.
 	Host *HostStatus `json:"host,omitempty"`
+	// RepositoryError is why this host is not known to be able to use the backup repositories.
+	RepositoryError string `json:"repositoryError,omitempty"`
 	// Problems are faults of the node itself, each with its remedy.
 	Problems []string `json:"problems,omitempty"`
 }

@@ -15,6 +15,9 @@ const (
 	// CostUnreplicatedData means that something that only one node has would be lost, such as the
 	// rows of unlogged tables.
 	CostUnreplicatedData CostKind = "unreplicated-data"
+	// CostUnsavedSettings means that a restart would lose what was changed only in the running
+	// server, such as Redis users.
+	CostUnsavedSettings CostKind = "unsaved-settings"
 	// CostDifferentPrimary means that the new primary would behave differently from the old one.
 	CostDifferentPrimary CostKind = "different-primary"
 	// CostInterruptedClone means that a clone or rewind would have to start over.
@@ -35,7 +38,7 @@ const (
 
 // CostKinds returns all kinds of cost.
 func CostKinds() []CostKind {
-	return []CostKind{CostLostWrites, CostUnreplicatedData, CostDifferentPrimary, CostInterruptedClone,
+	return []CostKind{CostLostWrites, CostUnreplicatedData, CostUnsavedSettings, CostDifferentPrimary, CostInterruptedClone,
 		CostBlockedCommits, CostUnreachablePrimary, CostWeakQuorum, CostLostReserve, CostNoRepair, CostSplitBrain}
 }
 

@@ -249,6 +249,8 @@ type Transition struct {
 	PassedOver NodeID        `json:"passedOver,omitempty"`
 	// Kept accompanies the MovePrimary of a failover. It requires FormatConsents.
 	Kept KeptWrites `json:"kept,omitzero"`
+	// Defects is Turn.Defects, for the MoveTurn that begins a turn. It requires FormatConsents.
+	Defects string `json:"defects,omitempty"`
 	// Turn accompanies MoveTurn, and Shutdown MoveShutdown.
 	Turn     TurnPhase     `json:"turn,omitempty"`
 	Shutdown ShutdownPhase `json:"shutdown,omitempty"`

@@ -51,6 +51,9 @@ type Turn struct {
 	Boot string `json:"boot"`
 	// InPlace reports that the node was the primary when the turn was granted.
 	InPlace bool `json:"inPlace,omitempty"`
+	// Defects identifies what was already wrong with the node before the turn, so that only new
+	// defects fail it. It requires FormatConsents, and is empty if nothing was recorded.
+	Defects string `json:"defects,omitempty"`
 	// Failure is why the turn has failed. A failed turn still lasts until the node is healthy.
 	Failure string `json:"failure,omitempty"`
 }

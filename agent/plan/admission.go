@@ -103,7 +103,13 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 	case move.Kind == model.MoveBeginSwitchover && behind:
 		return wait("switchover-candidate", move.Node, "the switchover to %s is waiting, "+
 			"because the primary restarted with less data than a replica", a.c.Name(move.Node))
-	case move.Kind == model.MoveBeginSwitchover:
+	}
+	for _, action := range disruption.OfMove(a.c, move) {
+		if gate := disruption.Harmless(a.c, action); !gate.Open() {
+			return gate.Prefixed("%s is waiting: ", move.Kind).Wait(action.Node)
+		}
+	}
+	if move.Kind == model.MoveBeginSwitchover {
 		a.budget.CountSwitchover()
 	}
 	a.decision.Moves = append(a.decision.Moves, move)
@@ -136,26 +142,19 @@ func (a *admission) admitStep(st model.Step) *model.Wait {
 	return nil
 }
 
-// checkBudget returns whether the disruption budget allows st, given the current failures and
-// steps.
+// checkBudget returns whether st may run, given the current failures and steps. That depends on
+// what the step does, so no rule can avoid it.
 func (a *admission) checkBudget(st model.Step) (gate upgrade.Gate) {
 	c := a.c
 	slot, stops := disruption.Stops(st)
-	n, _ := c.Node(st.Node)
-	repairsNothing := st.Rule == model.RuleUpkeep && c.Unit(n, slot).Down == ""
+	action, planned := disruption.OfStep(c, st)
 	switch placed, _ := c.PlacedAt(st.Node, slot); {
 	case c.State.AwaitsReclone(st.Node):
 		return gate
 	case stops && placed.MayServe() && a.hasMove(model.MoveTopology): // the next pass judges it
 		gate = upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
-	case stops && (st.Rule == model.RuleUpgrade || repairsNothing):
-		gate = a.budget.Admit(st.Node, slot, disruption.Update)
-	case stops:
-		gate = a.budget.Admit(st.Node, slot, disruption.Repair)
-	case st.Op == model.OpAddGroup || st.Op == model.OpRedistribute:
-		gate = a.budget.AdmitRegrouping()
-	case st.Op == model.OpClone || st.Op == model.OpRewind:
-		gate = checkClone(c, st)
+	case planned:
+		gate = a.budget.Admit(action)
 	}
 	if gate.Open() && (stops || st.Op.Disrupts()) && !a.taken[st.Node] { // no drain without its stop
 		gate = upgrade.Room(c.State, a.taken, st.Node)

@@ -32,7 +32,7 @@ func isDemoting(c *facts.Cluster) bool {
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
 		(begun || in.Running && in.Writable && !c.AnyUpdating(model.PartDatabase) &&
-			(hasLostRepository(c) || !demotionAwaitsRepository(c) && checkFenceBudget(c).Open()))
+			(hasLostRepository(c) || !demotionAwaitsRepository(c) && checkFence(c).Open()))
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
@@ -76,7 +76,7 @@ func lastRepositoryCheck(c *facts.Cluster) *model.Step {
 
 // whyNotDemoting returns what a requested demotion is waiting for.
 func whyNotDemoting(c *facts.Cluster) *model.Wait {
-	if gate := checkFenceBudget(c); !gate.Open() {
+	if gate := checkFence(c); !gate.Open() {
 		return wait("standby-demotion", c.State.Primary.Node, "the demotion must stop the database on %s and is "+
 			"waiting: %s", c.PrimaryName(), gate.Reason)
 	}

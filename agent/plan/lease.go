@@ -1,11 +1,15 @@
 package plan
 
 import (
+	"slices"
+	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -104,7 +108,8 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) 
 func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *model.Lease) {
 	maintenance := n.Member.Maintenance
 	if !n.View.Reachable || n.View.Status.BootID != maintenance.BootID {
-		return // the agent has stopped already
+		p.add(awaitExtendedLease(c, n, *lease)) // the agent has stopped already
+		return
 	}
 	remaining := model.Duration(maintenance.Until.Sub(c.Now)).Round(time.Second)
 	if c.State.Frozen != nil { // a freeze allows no switchover
@@ -116,9 +121,6 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 	}
 	to, why, ok := successor.BestLossless(c, c.PrimaryService().Selected)
 	name, activity := almostReadyCandidate(c)
-	if ok && successor.NeedsOldPrimaryToCommit(c, to.ID()) { // no agent would start it again
-		ok, name, why = false, "", "commits would block without "+n.Name()+" as a synchronous replica"
-	}
 	if keepsRoleInTurn(c) {
 		ok, name, why = false, "", "it keeps the primary role during its host's turn"
 	}
@@ -126,7 +128,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 	case ok && c.LeaseEnforced():
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: "the agent on " + n.Name() + " is stopping"})
-	case name != "" && !upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) && c.Now.Sub(maintenance.Began) < candidateGrace:
+	case name != "" && c.Now.Sub(maintenance.Began) < candidateGrace:
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
 			"switch over to %s, which %s", n.Name(), name, activity)
 	case lease.Length < remaining:
@@ -134,6 +136,21 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *mode
 			"(%s); the primary's lease is extended to %s", n.Name(), why, remaining)
 		lease.Length = remaining
 	}
+}
+
+// awaitExtendedLease returns a wait if the database of the primary n has gone down with its agent,
+// so that writes are unavailable for as long as its extended lease postpones a failover.
+func awaitExtendedLease(c *facts.Cluster, n upgrade.Node, lease model.Lease) *model.Wait {
+	streams := func(o upgrade.Node) bool { return c.ServiceOn(o).Current().Streaming }
+	if n.View.Reachable || !lease.Enforced || lease.Length <= c.LeaseTTL() || c.State.Failover != nil ||
+		keepsRoleInTurn(c) || len(c.Serving) < 2 || slices.ContainsFunc(c.Serving, streams) {
+		return nil
+	}
+	w := wait("failover-postponed", n.ID(), "the database on the primary %s was shut down without a switchover", n.Name())
+	if lost := c.PrimaryService().LastKnown().Unreplicated; len(lost) > 0 {
+		w.Reason += ", and a failover would lose " + strings.Join(lost, ", ")
+	}
+	return w.With(remedy.BringBack(n.Name()), remedy.ReplacePrimary(n.Name(), ""))
 }
 
 // almostReadyCandidate returns a replica that could be promoted shortly, and what it is doing.
@@ -144,7 +161,7 @@ func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 		available := ok && !n.Primary && !n.Carried && n.Member.Want == model.WantActive && n.View.Reachable
 		usable := svc.Up() && in.Initialised && !in.Diverged && svc.Unit.Unfit == "" && n.Settings.Promotable()
 		switch {
-		case !available || !usable:
+		case !available || !usable || !disruption.Harmless(c, disruption.Action{Kind: disruption.Switchover, Node: n.ID()}).Open():
 		case in.Work != nil:
 			return n.Name(), in.Work.What
 		default:

@@ -206,3 +206,20 @@ func TestNoSwitchoverFromAStoppingPrimaryIfCommitsWouldBlock(t *testing.T) {
 		{"the primary switches over if its fence leaves it running", stopping(false).member("n2", maintenance(time.Hour)), "begin-switchover n3", ""},
 	})
 }
+
+func TestPostponedFailoverNamesItsCommandAndCost(t *testing.T) {
+	t.Parallel()
+	for _, streaming := range []bool{false, true} { // with a stream, only the agent has stopped
+		x := watched(3).lease(seconds(900), seconds(900), true).instance("n1", withSlot).
+			member("n1", maintenance(14*time.Minute)).silent("n1", time.Minute)
+		for _, name := range []string{"n2", "n3"} {
+			x.instance(name, func(in *instance) { in.Streaming = streaming })
+		}
+		got := waits(plan.Next(x.s, x.v, t0))
+		for _, want := range []string{"failover-postponed", "would lose logical replication slot cdc", "to accept possible data loss"} {
+			if strings.Contains(got, want) == streaming {
+				t.Errorf("streaming is %t, and the waits are %s; check %q", streaming, got, want)
+			}
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
@@ -181,6 +182,7 @@ func (m major) whyNotReady() (why string, brief bool) {
 	}
 	for _, n := range c.Nodes {
 		_, requested := c.State.NodeRequests[n.ID()]
+		harm := disruption.Harmless(c, disruption.Action{Node: n.ID(), Purpose: disruption.Update})
 		switch svc := c.ServiceOn(n); {
 		case n.Member.Want == model.WantLeaving:
 			return n.Name() + " is leaving the cluster", false
@@ -193,10 +195,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
 		case !n.Primary && c.State.Standby == nil && !upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
 			return n.Name() + " is not replicating from the primary yet; `ferryman status` shows why", false
-		case whyCannotRestart(c, svc, model.Release{}) != "":
-			return n.Name() + ": " + whyCannotRestart(c, svc, model.Release{}), false
-		case len(svc.LastKnown().Blockers) > 0:
-			return n.Name() + " cannot be stopped safely now: " + svc.LastKnown().Blockers[0], false
+		case !harm.Open():
+			return harm.Reason, false
 		case n.Suffrage == "" || !n.View.CaughtUp:
 			why = "the agent on " + n.Name() + " has not caught up with the Raft log"
 		}

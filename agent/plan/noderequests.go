@@ -122,7 +122,7 @@ func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r model
 		endRequest(p, n.ID(), "the switchover was aborted; see `ferryman events`")
 		return
 	}
-	to, _ := successor.ForRequest(c, "")
+	to, _ := successor.ForRequest(c, "", "")
 	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to, By: r.By + ", to restart " + n.Name()})
 }
 

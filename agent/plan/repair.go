@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
@@ -189,7 +190,7 @@ func attemptRepair(
 			since = c.State.LastStep + 1
 		}
 	case model.OpClone:
-		if failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot); len(failed) >= maxClones {
+		if failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot); len(failed) >= disruption.MaxClones {
 			p.wait("repair-exhausted", n.ID(), "%s will not be cloned again, because %d clones have loaded their source "+
 				"and then failed: %s; fix the cause, then run `ferryman reinit %[1]s`", n.Name(), len(failed), failed.LastReason())
 			return

@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
-	"ferryman/agent/plan/internal/facts/positions"
-	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -18,9 +17,7 @@ import (
 const (
 	reconnectAfter = 30 * time.Second // without a stream or any progress
 	hungAfter      = 5 * time.Minute  // without a response or any progress
-	repairWindow   = time.Hour
 	maxRewinds     = 2
-	maxClones      = 3
 )
 
 // failingReplica is a replica that is not streaming from the primary.
@@ -40,7 +37,7 @@ func escalate(
 	if n.Primary || c.State.Primary.Epoch == 0 || svc.Slot != c.State.Primary.Slot || in.Streaming && !in.Diverged {
 		return next, nil
 	}
-	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-repairWindow))}
+	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-disruption.RepairWindow))}
 	switch {
 	case next.Op == model.OpStart && r.tried.Starts >= facts.MaxAttempts:
 		var reinit string
@@ -113,12 +110,12 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	// The last clone may have helped, and the server may have diverged again. It must then not need
 	// an operator only because of directories that were preserved long ago.
 	preserved := len(r.svc.LastKnown().SetAside)
-	clone.Args.Force = (tried.Clones > 0 && preserved < maxClones || !r.svc.Up()) && r.mayForce()
+	clone.Args.Force = (tried.Clones > 0 && preserved < disruption.MaxClones || !r.svc.Up()) && r.mayForce()
 	var limit string
 	switch {
-	case max(tried.Clones, tried.RecentClones) >= maxClones:
-		limit = fmt.Sprintf("re-cloning the replica %d times has not fixed it", maxClones)
-	case clone.Args.Force && preserved >= maxClones:
+	case max(tried.Clones, tried.RecentClones) >= disruption.MaxClones:
+		limit = fmt.Sprintf("re-cloning the replica %d times has not fixed it", disruption.MaxClones)
+	case clone.Args.Force && preserved >= disruption.MaxClones:
 		limit = fmt.Sprintf("it already has %d old data directories preserved from earlier clones (see "+
 			"`ferryman set-aside`)", preserved)
 	default:
@@ -156,21 +153,4 @@ func (r failingReplica) mayRestart() bool {
 // diagnosis returns the most specific known reason why the replica is failing, as a suffix.
 func (r failingReplica) diagnosis() string {
 	return upgrade.Detail(cmp.Or(r.svc.LastKnown().LastError, r.svc.LastKnown().Reason, r.svc.Unit.Result))
-}
-
-// checkClone returns whether st may replace the data of its service.
-func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
-	switch newer := positions.UnreadableBy(c, st.Args.Version, c.State.Primary.Node, st.Service); {
-	case newer != "":
-		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
-	case c.PrimaryService().LastKnown().Damaged != "": // the copy would look intact
-		return upgrade.Closed("blocked", "the primary %s is not copied, because %s", c.PrimaryName(), c.PrimaryService().LastKnown().Damaged)
-	case c.State.Topology == nil:
-		return upgrade.Gate{}
-	case c.State.NodeRequests[st.Node].Kind != model.RequestReinit &&
-		c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
-		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
-			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + " --slot " + st.Service + "`"}
-	}
-	return topology.CheckClone(c, st.Node, st.Service)
 }

@@ -46,7 +46,8 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 	for _, n := range q.due {
 		// Check the budget before n joins a wave; an update may set parameters long before its
 		// stop.
-		cannotJoin := waves && len(q.open) > 0 && !q.budget.Admit(n.ID(), n.Slot, disruption.Update).Open()
+		cannotJoin := waves && len(q.open) > 0 &&
+			!q.budget.Admit(disruption.Action{Kind: disruption.Change, Node: n.ID(), Slot: n.Slot, Purpose: disruption.Update}).Open()
 		if _, open := q.open[n.ID()]; open || len(q.open) >= limit || cannotJoin {
 			continue
 		}

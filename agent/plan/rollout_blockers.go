@@ -41,9 +41,6 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		health.RoleChangeBeforeUpdates(c) == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
-	case leadsToStop(next) && !n.Primary && positions.IsAheadOfPrimary(c, n):
-		return wait("no-primary", n.ID(), "the update of %s is waiting, because it has writes that the restarted "+
-			"primary lacks, and its own restart could lose them", n.Name())
 	case (next.Code == "catching-up" || next.Op == model.OpVerify) && isRunningReplica(c, n) &&
 		c.State.Primary.Epoch > 0 && c.State.Standby == nil && c.PrimaryReachable() && !c.PrimaryService().Up():
 		return wait("no-primary", n.ID(), "%s cannot catch up while the primary is down", n.Name())
@@ -65,13 +62,12 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
 			"and no replica is ready: %s; repair a replica or add a node", n.Name(), why)
 	}
-	if gate := budget.Admit(n.ID(), n.Slot, disruption.Update); !gate.Open() {
-		return wait(gate.Code, n.ID(), "the update of %s is waiting: %s", u.name(), gate.Reason)
+	action := disruption.Action{Kind: disruption.Change, Node: n.ID(), Slot: n.Slot, Purpose: disruption.Update, Release: u.Goal.Release}
+	if leadsToStop(next) && !next.Switchover && next.Op != model.OpStage {
+		action.Kind = disruption.Stop
 	}
-	for _, svc := range n.View.Status.Services {
-		if why := whyCannotRestart(c, svc, u.Goal.Release); why != "" {
-			return notReady(c, n.ID(), u.Goal.Target, why)
-		}
+	if gate := budget.Admit(action); !gate.Open() {
+		return gate.Prefixed("the update of %s is waiting: ", u.name()).Wait(n.ID())
 	}
 	if health.Serves(c, n) && u.r.Status == model.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
 		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
@@ -64,10 +65,10 @@ func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []prepara
 	}
 	for _, svc := range n.View.Status.Services {
 		goal := r.To.For(svc.Tier)
-		why := whyCannotRestart(c, svc, goal.Release)
-		if why != "" && r.Part == model.PartDatabase && !upgrade.Runs(svc, goal.Target) {
+		gate := disruption.CanRestart(c, disruption.Action{Kind: disruption.Change, Purpose: disruption.Update, Release: goal.Release}, n, svc)
+		if !gate.Open() && r.Part == model.PartDatabase && !upgrade.Runs(svc, goal.Target) {
 			// This is not the release's fault, so it never fails the rollout.
-			return []preparation{{wait: notReady(c, n.ID(), goal.Target, why)}}
+			return []preparation{{wait: notReady(c, n.ID(), goal.Target, gate.Reason)}}
 		}
 	}
 	return preflights(c, r, n, time.Time{})
@@ -133,20 +134,6 @@ func isUnstaged(n upgrade.Node, release model.Release) bool {
 
 func hasPassed(preflight *model.Step) bool {
 	return preflight != nil && preflight.Outcome.Done() && len(preflight.Outcome.Result.Blockers) == 0
-}
-
-// whyCannotRestart returns why a service would not come up again after its update stopped it, or
-// "". A change of parameters may need a restart too. A package may provide a missing systemd unit.
-func whyCannotRestart(c *facts.Cluster, svc model.ServiceStatus, release model.Release) string {
-	switch {
-	case svc.LastKnown().Damaged != "":
-		return svc.LastKnown().Damaged
-	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.LastKnown().Running || release.Package == nil):
-		return svc.Unit.Missing
-	case svc.Unit.Other != "", svc.Unit.Active && c.State.Primary.Lease != nil:
-		return svc.Unit.Unfit
-	}
-	return ""
 }
 
 func notReady(c *facts.Cluster, node model.NodeID, target model.Target, why string) *model.Wait {

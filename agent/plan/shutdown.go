@@ -6,10 +6,12 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -78,8 +80,7 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 		return
 	}
 	for _, svc := range stoppables(c) {
-		in := svc.status.LastKnown()
-		if !svc.node.View.Reachable || !in.Running {
+		if !svc.status.Current().Running {
 			continue
 		}
 		check, refusals := svc.step(model.OpCheckShutdown), []string(nil)
@@ -87,17 +88,15 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 		if last != nil && !last.Since.Before(c.State.Accepted.At) {
 			refusals = last.Outcome.Result.Blockers
 		}
-		// A blocker that is also a warning, such as an invalid configuration, prevents the next
-		// start.
-		if i := slices.IndexFunc(in.Blockers, func(why string) bool { return slices.Contains(in.Warnings, why) }); i >= 0 {
-			refusals = in.Blockers[i : i+1]
+		harm := disruption.Harmless(c, disruption.Action{Kind: disruption.Shutdown, Node: svc.node.ID(), Slot: svc.Slot})
+		if len(refusals) > 0 && harm.Open() {
+			harm = upgrade.Closed("blocked", "on %s, %s", svc.node.Name(), strings.Join(refusals, "; ")).
+				With(remedy.Repair(svc.node.Name(), "fix that"))
 		}
-		if why := whyCannotRestart(c, svc.status, model.Release{}); why != "" {
-			refusals = []string{why}
-		}
-		if len(refusals) > 0 {
-			p.wait("shutdown-refused", svc.node.ID(), "the cluster is not being stopped: on %s, %s; fix that, or "+
-				"publish a desired state without `stopped: true`", svc.node.Name(), strings.Join(refusals, "; "))
+		if !harm.Open() {
+			harm.Code = "shutdown-refused"
+			p.add(harm.Prefixed("the cluster is not being stopped: ").
+				With(remedy.Set("stopped", "false", "publish a desired state without `stopped: true`")).Wait(svc.node.ID()))
 		}
 		if last == nil || !last.Outcome.Done() || last.Since.Before(c.State.Accepted.At) ||
 			c.Now.Sub(last.Outcome.Ended) >= shutdownCheckValid {

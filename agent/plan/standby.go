@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/rules/election"
 	"ferryman/internal/rules/operation"
@@ -235,7 +236,7 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Servi
 		return
 	case !in.Initialised || needsNewCopy(c, n, in):
 		st.Op, st.Args.Force = model.OpClone, in.Initialised
-		if st.Args.Force && len(in.SetAside) >= maxClones {
+		if st.Args.Force && len(in.SetAside) >= disruption.MaxClones {
 			p.wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
 				"preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
 			return

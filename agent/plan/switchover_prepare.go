@@ -44,9 +44,14 @@ func (sw switchover) prepare(p *proposal) {
 			sw.from.Name(), sw.to.Name())
 		return
 	}
-	if gate := checkFenceBudget(c); !gate.Open() {
-		p.wait(gate.Code, sw.From, "the switchover must stop the database on %s and is waiting: %s",
-			sw.from.Name(), gate.Reason)
+	if harm := disruption.Harmless(c, disruption.FenceOf(c)); !harm.Open() && !sw.awaitsConnections() {
+		abortSwitchover(p, harm.Reason)
+		return
+	}
+	// The preparations need not wait for the fence's check, and hide the time that it takes.
+	gate := checkFence(c)
+	p.add(gate.Prefixed("the switchover from %s is waiting: ", sw.from.Name()).Wait(sw.From))
+	if !gate.Open() && gate.Code != "switchover-candidate" {
 		return
 	}
 	failure, blocked, preflight := sw.checkCandidate()
@@ -62,7 +67,7 @@ func (sw switchover) prepare(p *proposal) {
 		p.attempt(c, model.Step{
 			Op: model.OpCheckpoint, Node: sw.From, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout / 2,
 		}, sw.FirstStep)
-	} else if blocked == nil && preflight == nil {
+	} else if blocked == nil && preflight == nil && gate.Open() {
 		p.step(model.Step{
 			Op: model.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: sw.maxDowntime(),
 			Args: model.Args{Epoch: c.State.Primary.Epoch},
@@ -70,42 +75,22 @@ func (sw switchover) prepare(p *proposal) {
 	}
 }
 
-// checkFenceBudget returns whether the disruption budget allows a planned fence that shuts the
-// primary down. A primary that is not serving, or is going down anyway, costs nothing more; nor
-// does a node whose agent alone is restarting.
-func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
-	primary, svc := c.State.Primary, c.PrimaryService()
-	serving := svc.LastKnown().Writable && svc.LastKnown().Refuses == ""
-	if !svc.Traits.FenceStops || !serving || c.State.Members[primary.Node].Want != model.WantActive {
-		return upgrade.Gate{}
-	}
-	purpose := disruption.Repair
-	if c.IsUpdatingService(primary.Node, primary.Slot) {
-		purpose = disruption.Update
-	}
-	return disruption.New(c).Admit(primary.Node, primary.Slot, purpose)
+// checkFence returns whether the primary may be fenced for the switchover or the demotion.
+func checkFence(c *facts.Cluster) upgrade.Gate { return disruption.New(c).Admit(disruption.FenceOf(c)) }
+
+// awaitsConnections reports whether the only harm is a failed connection to the candidate that
+// may still prove to be brief.
+func (sw switchover) awaitsConnections() bool {
+	all := disruption.Harms(sw.c, disruption.FenceOf(sw.c))
+	return len(all) == 1 && all[0].Cost == model.CostUnreachablePrimary && sw.c.Elapsed(sw.Began) < facts.ReportGrace
 }
 
 // checkCandidate returns why the candidate cannot serve as the primary, what must be waited for, or
 // the preflight that has yet to succeed. It returns none of them if the check has passed.
 func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, preflight *model.Step) {
 	c := sw.c
-	if why := successor.WhySwitchoverBlocksCommits(c, sw.To); why != "" {
-		return why, nil, nil
-	}
 	if !c.PrimaryService().LastKnown().Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
 		return "", nil, nil
-	}
-	if svc := c.PrimaryService(); (sw.By == byRollout || sw.By == byTurn) && upgrade.RestartsInPlace(c.Policy, svc) {
-		return "it would now lose " + svc.LastKnown().Unreplicated[0], nil, nil
-	}
-	if why := successor.StandingBlocker(c, sw.From); why != "" {
-		return why, nil, nil
-	}
-	for _, n := range c.Serving { // the other replicas must be able to change their source
-		if why := successor.StandingBlocker(c, n.ID()); why != "" && n.ID() != sw.To {
-			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
-		}
 	}
 	urgent := c.PrimaryService().LastKnown().Refuses != "" && c.State.Format >= model.FormatControls
 	preflight = &model.Step{Op: model.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
@@ -137,9 +122,6 @@ func (sw switchover) needsCheckpoint() bool {
 		sw.c.Steps.LastClosed(sw.From, sw.Slot, model.OpCheckpoint, sw.FirstStep) == nil
 }
 
-// byRollout is the requester of a rollout's switchover.
-const byRollout = "rollout"
-
 // switchAway begins a switchover from the primary n, which must be stopped to run target.
 func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Target) {
 	if change := health.RoleChange(c); change != "" {
@@ -152,5 +134,5 @@ func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Targ
 			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)
 		return
 	}
-	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: byRollout})
+	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: disruption.ByRollout})
 }

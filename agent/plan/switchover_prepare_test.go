@@ -110,3 +110,24 @@ func TestSwitchoverWithArchiveBacklog(t *testing.T) {
 		{"a rollout's switchover waits while archiving fails", with(updating, required, failing, "n2:5000"), "", "switchover-candidate"},
 	})
 }
+
+func TestFenceWaitsUntilTheOthersHaveConnectedToTheCandidate(t *testing.T) {
+	t.Parallel()
+	checked := func(age time.Duration, fresh bool, failure string, consent model.Consent) *sit {
+		x := calm(3).switching(func(sw *model.Switchover) { sw.Began, sw.Consent = t0.Add(-age), consent }).candidateChecked()
+		return x.service("n3", func(s *model.ServiceStatus) {
+			if s.Peers = (&model.PeerCheck{Failed: map[string]string{"n2:5000": failure}}); fresh {
+				s.Peers.Switchover = x.s.Switchover.Began
+			}
+		})
+	}
+	const fence = "fence n1 epoch 3"
+	try(t, []row{
+		{"it has connected", checked(time.Second, true, "", ""), fence, ""},
+		{"its check is from before the switchover", checked(time.Second, false, "", ""), "", "switchover-candidate"},
+		{"it never reports", checked(6*time.Second, false, "", ""), fence, ""},
+		{"one failure is tried again", checked(time.Second, true, "timeout", ""), "", "switchover-candidate"},
+		{"a lasting failure", checked(6*time.Second, true, "timeout", ""), "back-switchover", ""},
+		{"the operator accepts it", checked(time.Second, true, "timeout", model.ConsentTo(model.CostUnreachablePrimary)), fence, ""},
+	})
+}

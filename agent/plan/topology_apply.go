@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
@@ -13,7 +14,7 @@ import (
 	"ferryman/upgrade"
 )
 
-// maxTopologyRestarts is how often a service is restarted for one topology within repairWindow.
+// maxTopologyRestarts is how often a service is restarted for one topology within disruption.RepairWindow.
 const maxTopologyRestarts = 2
 
 // applyTopology brings running services in line with the topology. It plans only the stop of a
@@ -55,14 +56,11 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 	st := onService(c, model.OpStop, s.Node, s.Slot, s.Status.Selected)
 	st.Args.Topology = c.State.Topology.Generation
-	switch in := s.Status.LastKnown(); {
-	case s.Status.Unit.Other != "":
+	if s.Status.Unit.Other != "" {
 		p.wait("other-process", s.Node, "service %s on %s must be stopped by hand: %s", s.Slot, s.Host, s.Status.Unit.Unfit)
 		return
-	case len(in.Blockers) > 0:
-		p.wait("blocked", s.Node, "service %s on %s cannot be stopped safely now: %s; fix that if it lasts", s.Slot, s.Host, in.Blockers[0])
-		return
-	case s.Healthy() && !in.Drained && s.Status.Traits.Can(model.OpDrain):
+	}
+	if s.Healthy() && !s.Status.Current().Drained && s.Status.Traits.Can(model.OpDrain) {
 		st.Op = model.OpDrain
 	}
 	p.attempt(c, st, 0)
@@ -164,7 +162,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 
 // earlierSteps returns the recent steps for op that applied the current topology to s.
 func earlierSteps(c *facts.Cluster, s facts.Placed, op model.Op) steplog.Attempts {
-	all := c.Steps.ForTopology(op, c.State.Topology.Generation, c.Now.Add(-repairWindow))
+	all := c.Steps.ForTopology(op, c.State.Topology.Generation, c.Now.Add(-disruption.RepairWindow))
 	return slices.DeleteFunc(all, func(st model.Step) bool { return st.Node != s.Node || st.Service != s.Slot })
 }
 

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
@@ -20,8 +22,6 @@ const (
 	turnGathering = 5 * time.Second
 	// readDrainTime is how long load balancers get to notice that a replica takes no more reads.
 	readDrainTime = 6 * time.Second
-	// byTurn is the requester of a turn's switchover.
-	byTurn = "the turn of its host"
 )
 
 // turn is one node's turn in this planning pass.
@@ -51,7 +51,11 @@ func runTurns(c *facts.Cluster, p *proposal) {
 }
 
 func (t turn) enter(p *proposal, phase model.TurnPhase, failure string) {
-	p.move(model.Transition{Kind: model.MoveTurn, Node: t.n.ID(), Turn: phase, Reason: failure})
+	move := model.Transition{Kind: model.MoveTurn, Node: t.n.ID(), Turn: phase, Reason: failure}
+	if t.Phase == model.TurnWaiting && t.c.State.Format >= model.FormatConsents {
+		move.Defects = health.Defects(t.c, t.n)
+	}
+	p.move(move)
 }
 
 // drop ends a turn that does not keep the other hosts waiting.
@@ -190,7 +194,7 @@ func (t turn) prepare(p *proposal) {
 	case switchesOver && primary.Traits.Can(model.OpPreflight) && !t.Force && !t.Begun() && !c.Steps.AttemptsOf(check, t.FirstStep).AnyDone():
 		p.attempt(c, check, t.FirstStep)
 	case switchesOver:
-		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: candidate.ID(), By: byTurn})
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: candidate.ID(), By: disruption.ByTurn})
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() }):
 		waitFor("an operation on its node to finish")
 	case n.Down != "" && c.Elapsed(c.State.Primary.Since) < facts.StallAfter && !t.Begun():
@@ -259,15 +263,22 @@ func (t turn) await(p *proposal, activity string) {
 	}
 }
 
-// awaitReturn ends the turn once its node is back in service.
+// awaitReturn ends the turn once its node is back in service. The turn fails if the node can do
+// less than before, so that the same work does not harm the next host.
 func (t turn) awaitReturn(p *proposal) {
 	if why := t.whyNotBack(); why != "" {
 		t.await(p, "is not back in service: "+why)
 		return
 	}
 	end := model.Transition{Kind: model.MoveEndTurn, Node: t.n.ID()}
+	defect, back := health.NewDefect(t.c, t.n, t.Defects), facts.Later(t.Since, t.n.View.HealthySince, t.n.View.Returned)
 	switch incompatible := t.c.ServiceOn(t.n).LastKnown().Incompatible; {
 	case t.Withdrawn || t.Failure != "":
+	case defect != "" && t.c.Elapsed(back) < t.c.Policy.MinHealthy.Std()+facts.StallAfter: // mounts can be late
+		t.await(p, "is not back in service: "+defect)
+		return
+	case defect != "":
+		end.Reason = "the node has a problem that it did not have before its turn: " + defect
 	case incompatible != "":
 		end.Reason = "the replica can no longer be promoted, because " + incompatible
 	case t.Task == model.OpHostReboot && t.n.View.Status.Host.WhyReboot() != "":

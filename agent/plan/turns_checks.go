@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -163,24 +162,15 @@ func (t turn) checkBudget() upgrade.Gate {
 	if gate := upgrade.Quorum(c.Nodes, n.ID()); !gate.Open() && !consent && c.View.Voters() > 2 {
 		return upgrade.Closed(gate.Code, "%s; bring the other voters back", gate.Reason)
 	}
-	budget, purpose := disruption.New(c), disruption.Request
+	budget, action := disruption.New(c), disruption.Action{Kind: disruption.Host, Node: n.ID(), Purpose: disruption.Request}
 	if consent {
-		purpose = disruption.Update
+		action.Purpose = disruption.Update
 	}
 	for _, svc := range n.View.Status.Services {
-		if why := cmp.Or(slices.Concat(svc.LastKnown().Blockers, []string{whyCannotRestart(c, svc, model.Release{})})...); why != "" && svc.LastKnown().Running {
-			return upgrade.Closed("blocked", "%s must not be stopped now: %s; fix that, or wait for it to pass", n.Name(), why)
-		}
-		if placed, _ := c.PlacedAt(n.ID(), svc.Slot); placed.Traits.Grouped && c.State.Topology.Replicas == 1 {
-			return upgrade.Closed("group", "%s has the only copy of its data; publish `stopped: true`, and work on the "+
-				"hosts while the cluster is stopped", placed.Name())
-		}
-		if gate := budget.Admit(n.ID(), svc.Slot, purpose); !gate.Open() {
+		action.Slot = svc.Slot
+		if gate := budget.Admit(action); !gate.Open() {
 			return gate
 		}
-	}
-	if why := replication.WhyAllCopiesNeeded(c); why != "" && !n.Primary && c.State.Standby == nil && len(n.Member.Services) > 0 {
-		return upgrade.Closed("budget", "%s; repair the primary", why)
 	}
 	// An in-place turn's command may have stopped the primary, which then reports nothing to lose.
 	switchesOver := n.Primary && !t.staysPrimary() && !t.InPlace

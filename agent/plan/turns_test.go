@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan"
+	"ferryman/agent/state"
 	"ferryman/model"
 )
 
@@ -68,6 +69,51 @@ func TestTurns(t *testing.T) {
 		}
 		if got.Kind != tt.want.Kind || got.Turn != tt.want.Turn || tt.want.Reason != "" && got.Reason != tt.want.Reason {
 			t.Errorf("%s: got %q, waits %q", tt.name, acts(d), waits(d))
+		}
+	}
+}
+
+// returned gives n2 a turn that began in a healthy cluster, and from which it returned d ago.
+func returned(t *testing.T, x *sit, d time.Duration) *sit {
+	x.asks("n2", model.TurnWaiting, model.TurnRequest{}).format(model.FormatConsents)
+	x.apply(t, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves})
+	turn := x.s.Turns["n2"]
+	turn.Phase, turn.Granted, turn.Since = model.TurnReturning, t0.Add(-d), t0.Add(-d)
+	x.s.Turns["n2"] = turn
+	return x
+}
+
+func TestTurnEndsWithTheNodeAsCapableAsItBegan(t *testing.T) {
+	t.Parallel()
+	const soon, later = 20 * time.Second, 2 * time.Minute
+	unmounted := func(v *model.NodeView) { v.Status.RepositoryError = "it is not mounted" }
+	problem := func(text string) func(*model.NodeView) {
+		return func(v *model.NodeView) { v.Status.Problems = []string{text} }
+	}
+	cutOff := func(s *model.ServiceStatus) {
+		s.Peers = &model.PeerCheck{Failed: map[string]string{"n2:5000": "timeout"}}
+	}
+	for name, tt := range map[string]struct {
+		x             *sit
+		ends          bool
+		failure, wait string
+	}{
+		"nothing has changed": {x: returned(t, calm(3), soon), ends: true},
+		"the replica is behind": {x: returned(t, calm(3), later).instance("n2", func(in *instance) { in.Position-- }),
+			wait: "has not caught up with the primary"},
+		"a mount may be late": {x: returned(t, calm(3), soon).view("n2", unmounted), wait: "it is not mounted"},
+		"a mount is lost":     {x: returned(t, calm(3), later).view("n2", unmounted), ends: true, failure: "it is not mounted"},
+		"it was lost before":  {x: returned(t, calm(3).view("n2", unmounted), soon), ends: true},
+		"a new problem":       {x: returned(t, calm(3), later).view("n2", problem("no guard")), ends: true, failure: "no guard"},
+		"an old problem with other figures": {x: returned(t, calm(3).view("n2", problem("3 days left")), later).
+			view("n2", problem("2 days left")), ends: true},
+		"a firewall has come back": {x: returned(t, calm(3), later).service("n1", cutOff), ends: true, failure: "n1 cannot connect"},
+	} {
+		d := plan.Next(tt.x.s, tt.x.v, t0)
+		ends := len(d.Moves) == 1 && d.Moves[0].Kind == model.MoveEndTurn
+		if ends != tt.ends || !strings.Contains(waits(d), tt.wait) ||
+			ends && (!strings.Contains(d.Moves[0].Reason, tt.failure) || tt.failure == "" && d.Moves[0].Reason != "") {
+			t.Errorf("%s: got %+v, waits %s", name, d.Moves, waits(d))
 		}
 	}
 }

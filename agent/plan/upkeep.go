@@ -77,11 +77,8 @@ func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStat
 		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
 	case svc.Traits.Primaries == 1 && !health.PrimaryHealthy(c):
 		return "the primary is not healthy"
-	case len(svc.LastKnown().Blockers) > 0:
-		return svc.LastKnown().Blockers[0]
-	case n.Member.Want != model.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
-		return "the agent would not be able to start the database server again; repair its unit, " +
-			"or end the node's maintenance"
+	case n.Member.Want != model.WantActive:
+		return "the agent would not start the database server again before the node's maintenance has ended"
 	}
 	return ""
 }

@@ -112,6 +112,8 @@ type Deps struct {
 	Repository func(model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
 	// State, if set, returns this node's copy of the replicated state, for backup steps and probes.
 	State func() model.State
+	// StateChanged, if set, returns a channel that is closed at the next change of State.
+	StateChanged func() <-chan struct{}
 	// CheckTakeOver, if set, returns why a bootstrap must not take the repository from its owner.
 	CheckTakeOver func(context.Context, dbhooks.Repository) error
 	// CheckRestore, if set, completes a restore's job from the record of the repository's owner, or

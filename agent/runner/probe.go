@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -20,7 +21,7 @@ const (
 )
 
 // probePeers reports which of the other members' databases accept connections from this host. A
-// probe costs the server a process, so there are none until the leader has recorded an outage.
+// probe costs the server a process, so these frequent ones wait until an outage is recorded.
 func (w *watcher) probePeers(ctx context.Context) {
 	prober, ok := w.svc.Engine.(dbhooks.PeerProber)
 	if !ok || w.r.deps.State == nil {
@@ -48,7 +49,7 @@ func (w *watcher) probePeers(ctx context.Context) {
 			}
 		}
 		if ctx.Err() == nil {
-			w.publishProbes(probes)
+			publishIfChanged(w, &w.probes, probes)
 		}
 	}
 }
@@ -66,10 +67,14 @@ func (r *Runner) ProbePeer(ctx context.Context, peer model.Service) error {
 
 // peersToProbe returns the sorted addresses of the other members' instances of own, or nil unless
 // writes with required durability are interrupted.
-func peersToProbe(s model.State, own model.Service) (addresses []string) {
+func peersToProbe(s model.State, own model.Service) []string {
 	if s.Outage == nil || s.Unmanaged != nil || s.Accepted == nil || s.Accepted.Document.Database.Guarantees() == 0 {
 		return nil
 	}
+	return peerAddresses(s, own)
+}
+
+func peerAddresses(s model.State, own model.Service) (addresses []string) {
 	for _, m := range s.Members {
 		for _, svc := range m.Services {
 			if svc.Slot == own.Slot && svc.Address != own.Address && !m.Lost {
@@ -94,10 +99,11 @@ func probeAll(ctx context.Context, prober dbhooks.PeerProber, addresses []string
 	return errs
 }
 
-func (w *watcher) publishProbes(probes []model.Probe) {
+// publishIfChanged sets a field of w that its status shows.
+func publishIfChanged[T any](w *watcher, field *T, value T) {
 	w.mu.Lock()
-	changed := !slices.Equal(w.probes, probes)
-	w.probes = probes
+	changed := !reflect.DeepEqual(*field, value)
+	*field = value
 	w.mu.Unlock()
 	if changed {
 		w.r.mu.Lock()

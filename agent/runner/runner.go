@@ -98,6 +98,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 		r.work.Go(func() { w.run(inner) })
 		r.work.Go(func() { w.tend(inner) })
 		r.work.Go(func() { w.probePeers(inner) })
+		r.work.Go(func() { w.checkPeers(inner) })
 		r.work.Go(func() { w.watchUpkeep(inner) })
 		r.work.Go(func() { w.probeDisk(inner) })
 		r.work.Go(func() { w.watchDrift(inner) })

@@ -54,6 +54,7 @@ type watcher struct {
 	ending   string    // the start whose server an operation has stopped
 	upstream upstream
 	probes   []model.Probe
+	peers    *model.PeerCheck
 }
 
 // upstream is the address from which a process was last seen to replicate.
@@ -128,7 +129,7 @@ func (w *watcher) status() model.ServiceStatus {
 	instance.Warnings = slices.Concat(instance.Warnings, w.drift)
 	return model.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: instance, Unit: w.unit,
 		Selected: sel.Selected, Launched: sel.Launched, StreamedFrom: &source, Probes: w.probes,
-		Backups: backupTraits(w.svc)}
+		Peers: w.peers, Backups: backupTraits(w.svc)}
 }
 
 func (w *watcher) lastMoved() time.Time {

@@ -42,6 +42,12 @@ func TestSwitchoverOrRestartThatWouldLoseACLUsersIsBlocked(t *testing.T) {
 		t.Errorf("a failover is blocked: %q", got)
 	}
 	replica.command("ACL SETUSER " + rules)
+	if err := replica.Tend(timeout(t)); err != nil { // the last comparison is still recent
+		t.Fatal(err)
+	}
+	if in, _ := replica.Status(t.Context()); !strings.Contains(fmt.Sprint(in.Volatile), `"app" is missing`) {
+		t.Errorf("a restart of the replica would lose a user, but Volatile is %q", in.Volatile)
+	}
 	expect(replica, switchover, "[]")
 
 	expect(primary, restart, `"app" is missing`)

@@ -306,15 +306,16 @@ var folders = []struct {
 		"model", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/steplog", "internal/rules/operation",
 	}},
 	{topics + "topology", []string{"model", "upgrade", "agent/plan/internal/facts"}},
-	{"agent/plan/internal/disruption", []string{
-		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "topology", "internal/rules/operation",
-	}},
 	{topics + "positions", []string{
 		"model", "upgrade", "agent/plan/internal/facts", topics + "health", "internal/rules/election",
 	}},
 	{topics + "replication", []string{"model", "upgrade", "agent/plan/internal/facts"}},
+	{"agent/plan/internal/disruption", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "topology", topics + "positions",
+		topics + "replication", "agent/plan/internal/layout", "internal/rules/operation", "internal/rules/remedy",
+	}},
 	{topics + "successor", []string{
-		"model", "upgrade", "agent/plan/internal/facts", topics + "health", topics + "positions",
+		"model", "upgrade", "agent/plan/internal/disruption", "agent/plan/internal/facts", topics + "health", topics + "positions",
 		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
 	}},
 	{topics + "survey", []string{
@@ -454,7 +455,7 @@ var folders = []struct {
 	}},
 	{cmd + "support/release", []string{"model"}},
 	{cmd + "support/clients", []string{"model"}},
-	{cmd + "support/review", []string{cmd + "support/clients", "internal/engines/builtin", "internal/text/render", "model"}},
+	{cmd + "support/review", []string{cmd + "support/clients", "internal/engines/builtin", "internal/text/render", "model", "upgrade"}},
 	{cmd + "support/switchover", []string{
 		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
 		"model", "upgrade",

@@ -3,7 +3,6 @@
 package heartbeat
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +26,8 @@ const (
 	// so any surviving node keeps it recent, with or without a quorum.
 	checkEvery = 30 * time.Second
 	renewAfter = time.Minute
+	// returningCheckEvery replaces checkEvery while the host returns from its turn.
+	returningCheckEvery = 3 * time.Second
 	// silentAfter is the age at which a heartbeat no longer counts. It allows for clock skew.
 	silentAfter = 5 * time.Minute
 	maxSkew     = 3 * time.Minute
@@ -49,7 +50,7 @@ type Keeper struct {
 	// ProblemChanged is called when Problem changes.
 	ProblemChanged func()
 
-	problems [2]atomic.Value // a string for each repository
+	results [2]atomic.Pointer[error] // of the latest renewal in each repository; nil before the first
 
 	// reportedMissing holds the repositories for which this node found no owner record and asked
 	// the leader to check. It asks only once, because the fault may be limited to this host.
@@ -63,21 +64,36 @@ var errNotMounted = errors.New("this host can neither restore from it nor archiv
 
 // Problem returns why this host does not see a repository that the cluster uses, or "".
 func (k *Keeper) Problem() string {
-	first, _ := k.problems[0].Load().(string)
-	second, _ := k.problems[1].Load().(string)
-	return cmp.Or(first, second)
+	for i := range k.results {
+		if err := k.results[i].Load(); err != nil && errors.Is(*err, errNotMounted) {
+			return (*err).Error()
+		}
+	}
+	return ""
 }
 
-// noteResult updates Problem with the result of renewing a repository's heartbeat.
+// RepositoryError returns NodeStatus.RepositoryError. Unlike Problem, it includes failures that all
+// hosts may share.
+func (k *Keeper) RepositoryError(s model.State) string {
+	for i := range k.results {
+		switch b, err := s.BackupSet(i == 1), k.results[i].Load(); {
+		case b == nil || k.Engine == nil:
+		case err == nil:
+			return "backup repository " + b.Repository + " has not responded to this host yet"
+		case *err != nil:
+			return (*err).Error()
+		}
+	}
+	return ""
+}
+
+// noteResult records the result of renewing a repository's heartbeat.
 func (k *Keeper) noteResult(second bool, err error) {
-	before, slot, problem := k.Problem(), &k.problems[0], ""
+	slot := &k.results[0]
 	if second {
-		slot = &k.problems[1]
+		slot = &k.results[1]
 	}
-	if errors.Is(err, errNotMounted) {
-		problem = err.Error()
-	}
-	if slot.Store(problem); k.Problem() != before {
+	if before := slot.Swap(&err); before == nil || fmt.Sprint(*before) != fmt.Sprint(err) {
 		k.ProblemChanged()
 	}
 }
@@ -94,13 +110,18 @@ func (k *Keeper) Run(ctx context.Context) {
 func (k *Keeper) keep(ctx context.Context, second bool) {
 	var due time.Time
 	var prepared uint64
+	var turnSince time.Time
 	var failing bool
 	for k.Engine != nil && ctx.Err() == nil {
 		changed := k.Changed()
 		// Also renew right after a new prepare step, which may have made this cluster the owner.
 		s := k.State()
-		if b := s.BackupSet(second); b != nil && (b.Prepare.Step != prepared || time.Until(due) <= 0) {
-			due, prepared = time.Now().Add(checkEvery), b.Prepare.Step
+		turn := k.ownTurn(s)
+		if b := s.BackupSet(second); b != nil && (b.Prepare.Step != prepared || !turn.Since.Equal(turnSince) || time.Until(due) <= 0) {
+			due, prepared, turnSince = time.Now().Add(checkEvery), b.Prepare.Step, turn.Since
+			if turn.Phase == model.TurnReturning { // its end depends on the result
+				due = time.Now().Add(returningCheckEvery)
+			}
 			// A hung network file system ignores ctx, and must not keep the agent from exiting.
 			done := make(chan error, 1)
 			go func() { done <- k.renew(ctx, s, b) }()
@@ -125,6 +146,11 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 	}
 }
 
+func (k *Keeper) ownTurn(s model.State) model.Turn {
+	self, _ := s.Member(k.Node)
+	return s.Turns[self.ID]
+}
+
 // renew writes a heartbeat if the cluster owns the repository. If the cluster is no longer the
 // owner, renew asks the leader to check the repository now instead of at the hourly check.
 func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) error {
@@ -147,7 +173,8 @@ func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) e
 	switch {
 	case err != nil && r.Path != "" && isMissing(r.Path) && b.HasOwned():
 		return fmt.Errorf("%w; %w", err, errNotMounted)
-	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged)):
+	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged) ||
+		k.ownTurn(s).Phase == model.TurnReturning): // only a write shows that the storage is still writable
 		return backupstore.WriteHeartbeat(ctx, store, folder,
 			backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC(), Damaged: b.Damaged})
 	case t.Cluster == s.Cluster, t.Cluster == "" && err != nil, !b.Writable, !b.HasOwned(), b.Prepare.Error != "":

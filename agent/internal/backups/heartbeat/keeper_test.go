@@ -154,6 +154,21 @@ func TestMissingOwnerRecordTriggersOneRepositoryCheck(t *testing.T) {
 	}
 }
 
+func TestRepositoryIsUnusableUntilItHasResponded(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders-1", t.TempDir())
+	s.Engine, s.ProblemChanged = struct{ dbhooks.BackupEngine }{}, func() {}
+	if s.RepositoryError(s.state) == "" {
+		t.Error("a repository counts as usable before its first check")
+	}
+	if s.noteResult(false, os.ErrPermission); s.RepositoryError(s.state) == "" || s.Problem() != "" {
+		t.Errorf("got the error %q and the problem %q, want only an error", s.RepositoryError(s.state), s.Problem())
+	}
+	if s.noteResult(false, nil); s.RepositoryError(s.state) != "" {
+		t.Errorf("after a success: got %q", s.RepositoryError(s.state))
+	}
+}
+
 func (s *site) addSecond(path string) dbhooks.Repository {
 	r := model.Repository{Path: path, Name: "orders"}
 	s.state.Accepted.Document.Backups.Second = &model.SecondBackupPolicy{Repository: r}

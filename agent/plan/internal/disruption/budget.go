@@ -1,5 +1,6 @@
-// Package disruption decides whether a service may be taken out of service now. Every drain, stop
-// and planned shutdown passes Budget.Admit, whichever rule wants it.
+// Package disruption decides whether a planned action may run now. Every planned stop, role change,
+// wipe and removal passes Budget.Admit, whichever rule or command wants it. Admit asks whether the
+// cluster could afterwards still commit, still be reached, and still have everything that it has.
 //
 // The budget is derived from observations and steps. Nothing can reserve it, so an operation that
 // is waiting never keeps another from running.
@@ -15,19 +16,6 @@ import (
 	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
-)
-
-// Purpose says why a service is to be stopped, and thereby which failures count against the stop.
-type Purpose int
-
-const (
-	// Repair may be what ends another failure, so only Ferryman's own disruptions count against it.
-	// It includes the removal of a node and a switchover outside a rollout.
-	Repair Purpose = iota
-	// Update is a rollout's stop. Every unavailable service counts.
-	Update
-	// Request is an operator's restart or reinit. It is like Update, but never blocks commits.
-	Request
 )
 
 // service identifies one service, or with an empty slot all services of a node.
@@ -73,20 +61,6 @@ func New(c *facts.Cluster) *Budget {
 	return b
 }
 
-// Stops returns the service that st drains or stops, if it does.
-func Stops(st model.Step) (slot string, ok bool) {
-	if st.Op == model.OpUpkeepStop && st.Args.Upkeep != nil {
-		return st.Args.Upkeep.Service, true
-	}
-	return st.Service, st.Op == model.OpStop || st.Op == model.OpDrain
-}
-
-// IsStop reports whether st drains or stops a service.
-func IsStop(st *model.Step) bool {
-	_, stops := Stops(*st)
-	return stops
-}
-
 // Take counts a service as down from now on.
 func (b *Budget) Take(node model.NodeID, slot string) {
 	b.going = append(b.going, service{node, slot})
@@ -115,9 +89,41 @@ func (b *Budget) isGoing(node model.NodeID, slot string) bool {
 	return slices.Contains(b.going, service{node, slot}) || slices.Contains(b.going, service{node, ""})
 }
 
-// Admit returns whether a service may be drained or stopped. An empty slot means all services of
-// the node. A stop is refused only if it would exceed a limit, or exceed it further.
-func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
+// Admit returns whether an action may run. It is refused only for one of its Harms, or if it would
+// exceed a limit, or exceed it further.
+func (b *Budget) Admit(a Action) upgrade.Gate {
+	if gate := Harmless(b.c, a); !gate.Open() {
+		return gate
+	}
+	switch a.Kind {
+	case Switchover, Shutdown: // the fence is judged later; a shutdown leaves nothing available
+		return upgrade.Gate{}
+	case Wipe:
+		if a.Purpose == Repair && !a.stops { // the service is being repaired, and so is down already
+			return upgrade.Gate{}
+		}
+	case Regroup:
+		return b.admitRegrouping()
+	case Fence:
+		return cmp.Or(b.admitFence(a), checkFenceIsDue(b.c))
+	}
+	return b.admitStop(a.Node, a.Slot, a.Purpose)
+}
+
+// admitFence returns whether a fence may shut the primary down. A primary that is not serving, or
+// is going down anyway, costs nothing more; nor does a node whose agent alone is restarting.
+func (b *Budget) admitFence(a Action) upgrade.Gate {
+	primary, svc := b.c.State.Primary.Node, b.c.PrimaryService()
+	serving := svc.LastKnown().Writable && svc.LastKnown().Refuses == ""
+	if !svc.Traits.FenceStops || !serving || b.c.State.Members[primary].Want != model.WantActive {
+		return upgrade.Gate{}
+	}
+	return b.admitStop(primary, a.Slot, a.Purpose)
+}
+
+// admitStop returns whether the other services can do without one, or with an empty slot without
+// all services of a node.
+func (b *Budget) admitStop(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	if c.State.AwaitsReclone(node) { // a restore has superseded its data
 		return upgrade.Gate{}

@@ -2,7 +2,6 @@ package disruption
 
 import (
 	"fmt"
-	"slices"
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/topology"
@@ -10,7 +9,7 @@ import (
 	"ferryman/upgrade"
 )
 
-// admitPlaced is Admit for an engine with roles. Only one service of each set may be down at a
+// admitPlaced is admitStop for an engine with roles. Only one service of each set may be down at a
 // time, except in a wave (topology.InWave). An unobservable service is neither healthy nor down.
 func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
@@ -33,7 +32,7 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	case !placed && c.State.Topology.Created && !topology.DatabaseUp(c):
 		return upgrade.Closed("group", "a node group has no healthy member")
 	case !placed:
-		return b.AdmitRegrouping()
+		return b.admitRegrouping()
 	case p.IsStopped():
 		return upgrade.Gate{}
 	case anyStarting && keepsData(p):
@@ -89,8 +88,8 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 	return upgrade.Gate{}
 }
 
-// AdmitRegrouping returns whether a step that changes the database's membership may begin.
-func (b *Budget) AdmitRegrouping() upgrade.Gate {
+// admitRegrouping returns whether a step that changes the database's membership may begin.
+func (b *Budget) admitRegrouping() upgrade.Gate {
 	if b.regrouping || b.stopping {
 		return upgrade.Closed("budget", "another service is being stopped, or a node group is being added")
 	}
@@ -131,10 +130,8 @@ func whyGroupsMustRun(p facts.Placed) string {
 	if in.Work != nil { // even if its step has been closed
 		return p.Problem()
 	}
-	for _, why := range in.Blockers {
-		if slices.Contains(in.Warnings, why) {
-			return p.Name() + " reports: " + why
-		}
+	if why := StandingBlockers(in); len(why) > 0 {
+		return p.Name() + " reports: " + why[0]
 	}
 	return ""
 }

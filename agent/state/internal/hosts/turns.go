@@ -135,6 +135,10 @@ func MoveTurn(tx *txn.Tx, move model.Transition) error {
 		tx.Event("turn", model.EventTurnGranted, move.Node, 0, false, "host %s %s", name, what)
 	case to == model.TurnReturning && t.Begun():
 	case t.Phase == model.TurnWaiting && (to == model.TurnReserved || to == model.TurnPreparing):
+		if !t.Begun() && tx.State.Format >= model.FormatConsents {
+			t.Defects = move.Defects
+			tx.State.Turns[move.Node] = t
+		}
 	case to == model.TurnWaiting && !t.Away():
 	default:
 		return txn.Refuse("the turn of %s is in phase %s", name, t.Phase)

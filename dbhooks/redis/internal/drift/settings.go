@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/internal/locked"
+	"ferryman/dbhooks/redis/internal/acl"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/info"
@@ -58,6 +60,7 @@ type overridden struct {
 	moved              string // a warning if the data directory was moved under the server
 
 	upstream         string   // the primary with which the users were compared
+	users            acl.Users
 	differs, unsaved []string // about users
 }
 
@@ -91,6 +94,14 @@ func (w *Watcher) Warnings(in info.Fields) []string {
 func (w *Watcher) Differs(in info.Fields) []string {
 	if last := w.overridden.Load(); last.isRecent() && last.upstream == in.Upstream() {
 		return slices.Clone(last.differs)
+	}
+	return nil
+}
+
+// Volatile returns what a restart of the server would lose.
+func (w *Watcher) Volatile() []string {
+	if last := w.overridden.Load(); last.isRecent() {
+		return slices.Clone(last.unsaved)
 	}
 	return nil
 }
@@ -138,15 +149,17 @@ func (w *Watcher) tendSettings(ctx context.Context, status func() model.Instance
 // has defined users.
 func (w *Watcher) compareParameters(ctx context.Context, upstream string) error {
 	last := w.overridden.Load()
-	if time.Since(last.at) < compareEvery {
-		return nil
-	}
 	c := w.server.ShareConnection(ctx)
 	if c == nil {
 		return nil
 	}
 	defer c.Close()
-	now := overridden{at: time.Now()}
+	// A new user is noticed at once, because a planned restart may follow within seconds.
+	users, _ := w.listUsers(ctx, c) // compareUsers reports the error
+	if time.Since(last.at) < compareEvery && reflect.DeepEqual(users, last.users) {
+		return nil
+	}
+	now := overridden{at: time.Now(), users: users}
 	var err error
 	if now.parameters, err = w.dir.Parameters(); err == nil {
 		now.values, err = session.Values(ctx, c, conf.SettingsOf(now.parameters))
@@ -160,7 +173,7 @@ func (w *Watcher) compareParameters(ctx context.Context, upstream string) error 
 		}
 	}
 	if err != nil {
-		now = overridden{at: now.at}
+		now = overridden{at: now.at, users: users}
 	} else {
 		now.upstream = upstream
 		now.differs, now.unsaved = w.compareUsers(ctx, c, now.parameters)

@@ -1,18 +1,17 @@
-// Package successor says to which node a switchover can go, and what it would cost.
+// Package successor says to which node a switchover can go.
 package successor
 
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
-	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
@@ -22,36 +21,28 @@ import (
 // rejectFor is how long a node that failed a switchover's preflight is not chosen automatically.
 const rejectFor = 20 * time.Second
 
-// An archive backlog this old or this long is expected to delay the restart of an old primary.
-const (
-	archiveStallAfter  = time.Minute
-	longArchiveBacklog = 10 // files
-)
-
 // Best returns the best switchover candidate for a primary that is to run target, or why there
-// is none.
+// is none. It disregards what only the primary has.
 func Best(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
-	return bestOf(c, slices.Clone(c.Nodes), target)
+	return bestOf(c, slices.Clone(c.Nodes), target, model.ConsentTo(model.CostUnreplicatedData))
 }
 
 // bestOf is Best among nodes, which it modifies.
-func bestOf(c *facts.Cluster, nodes []upgrade.Node, target model.Target) (upgrade.Node, string, bool) {
+func bestOf(c *facts.Cluster, nodes []upgrade.Node, target model.Target, consent model.Consent) (upgrade.Node, string, bool) {
 	for i := range nodes {
-		nodes[i].Rejected = whyRejected(c, nodes[i].ID())
+		nodes[i].Rejected = whyRejected(c, nodes[i].ID(), consent)
 	}
 	return upgrade.Successor(nodes, c.State.Primary, c.PrimaryService(), target)
 }
 
-// BestLossless is Best for a switchover that no operator asked for. It finds no candidate if that
-// would lose unreplicated objects, unless the primary is failing or the policy accepts the loss.
+// BestLossless is Best for a switchover that no operator has consented to.
 func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why string, ok bool) {
 	if !c.PrimaryReachable() { // the switchover would be aborted at once
 		return to, "the primary is unreachable", false
 	}
 	to, why, ok = Best(c, target)
-	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.LastKnown().Writable {
-		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
-			strings.Join(svc.LastKnown().Unreplicated, ", "), to.Name()), false
+	if gate := disruption.Harmless(c, disruption.Action{Kind: disruption.Switchover, Node: to.ID()}); !gate.Open() {
+		return upgrade.Node{}, gate.Reason, false
 	}
 	return to, why, ok
 }
@@ -69,7 +60,7 @@ func CanSwitchOver(c *facts.Cluster, n upgrade.Node, target model.Target) bool {
 
 // ForRequest returns the node to which a requested switchover could begin now, or why
 // there is none. If named is set, only that node is considered.
-func ForRequest(c *facts.Cluster, named model.NodeID) (model.NodeID, string) {
+func ForRequest(c *facts.Cluster, named model.NodeID, consent model.Consent) (model.NodeID, string) {
 	primary := c.PrimaryService()
 	_, member := c.State.Members[named]
 	switch {
@@ -91,7 +82,7 @@ func ForRequest(c *facts.Cluster, named model.NodeID) (model.NodeID, string) {
 			nodes[i].Down = "its " + r.Command() + " is pending"
 		}
 	}
-	to, why, _ := bestOf(c, nodes, primary.Selected)
+	to, why, _ := bestOf(c, nodes, primary.Selected, consent)
 	return to.ID(), why
 }
 
@@ -101,76 +92,6 @@ func SwitchoverJustFailed(c *facts.Cluster, nodes ...model.NodeID) bool {
 	return slices.ContainsFunc(nodes, func(id model.NodeID) bool {
 		return c.Steps.PrimaryRuleFailedAfter(id, c.Now.Add(-facts.ReportGrace))
 	})
-}
-
-// StandingBlocker returns a blocker on the node that is also a warning, such as an invalid
-// configuration, and so lasts until an operator acts. It returns "" if there is none, or if the
-// primary is unhealthy and should be replaced anyway.
-func StandingBlocker(c *facts.Cluster, id model.NodeID) string {
-	node := c.View.Nodes[id]
-	svc, _ := node.Status.Service(c.State.Primary.Slot)
-	for _, why := range svc.LastKnown().Blockers {
-		if node.Reachable && slices.Contains(svc.LastKnown().Warnings, why) &&
-			svc.LastKnown().Healthy && c.PrimaryService().LastKnown().Healthy {
-			return "on " + c.Name(id) + ", " + why
-		}
-	}
-	return ""
-}
-
-// WhySwitchoverBlocksCommits returns why commits would block after a switchover to the given node,
-// or "": the new primary would need the old one as a synchronous replica, and the old one cannot
-// restart before its archive backlog is cleared. A primary that rejects writes is exempt.
-func WhySwitchoverBlocksCommits(c *facts.Cluster, to model.NodeID) string {
-	primary := c.PrimaryService()
-	in := primary.LastKnown()
-	if why := whyZonesBlockCommits(c, to); why != "" && in.Refuses == "" {
-		return why
-	}
-	problem := archiveProblem(c, in)
-	if problem == "" || !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
-		return ""
-	}
-	need := c.State.Accepted.Document.Database.Guarantees()
-	left := syncReplicasAfter(c, to, c.View)
-	if left >= need {
-		return ""
-	}
-	return fmt.Sprintf("commits would block after a switchover: WAL archiving on %s %s (files pending: %d), and "+
-		"%[1]s cannot rejoin as a replica until they are archived (other synchronous replicas: %[4]d, "+
-		"required: %d); fix archiving, add a replica, or lower database.durability",
-		c.PrimaryName(), problem, in.Detail.Archive.Waiting, left, need)
-}
-
-// NeedsOldPrimaryToCommit reports whether a switchover to the given node would shut down a primary
-// without which commits block. A replica whose agent is stopping may not follow the new primary.
-func NeedsOldPrimaryToCommit(c *facts.Cluster, to model.NodeID) bool {
-	primary := c.PrimaryService()
-	if !primary.Traits.FenceStops || c.State.Accepted == nil {
-		return false
-	}
-	staying := c.View
-	staying.Nodes = maps.Clone(c.View.Nodes)
-	maps.DeleteFunc(staying.Nodes, func(id model.NodeID, _ model.NodeView) bool {
-		return c.State.Members[id].Want == model.WantMaintenance
-	})
-	return syncReplicasAfter(c, to, staying) < c.State.Accepted.Document.Database.Guarantees()
-}
-
-// archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".
-func archiveProblem(c *facts.Cluster, in model.Instance) string {
-	if in.Detail == nil || in.Detail.Archive == nil {
-		return ""
-	}
-	switch a := in.Detail.Archive; {
-	case a.Waiting > 0 && !a.Failed.IsZero():
-		return "is failing"
-	case a.Waiting > 1 && c.Now.Sub(facts.Later(a.Last, c.State.Primary.Since)) >= archiveStallAfter:
-		return "is stalled" // a single file may just have been completed on an idle database
-	case a.Waiting >= longArchiveBacklog:
-		return "is behind"
-	}
-	return ""
 }
 
 // CandidateRejection returns why a switchover's closed preflight rules its node out, or "".
@@ -185,11 +106,12 @@ func CandidateRejection(c *facts.Cluster, check *model.Step) string {
 }
 
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
-func whyRejected(c *facts.Cluster, id model.NodeID) string {
+func whyRejected(c *facts.Cluster, id model.NodeID, consent model.Consent) string {
 	if c.IsReportedLost(id) {
 		return "its host was reported as lost within provision_timeout, so the provisioner may still destroy it"
 	}
-	why := cmp.Or(StandingBlocker(c, c.State.Primary.Node), WhySwitchoverBlocksCommits(c, id), whyNotRetried(c, id))
+	harm := disruption.Harmless(c, disruption.Action{Kind: disruption.Switchover, Node: id, Consent: consent})
+	why := cmp.Or(harm.Reason, whyNotRetried(c, id))
 	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
 		return CandidateRejection(c, last)
 	}
@@ -260,34 +182,4 @@ func BetterCandidate(c *facts.Cluster, sw *model.Switchover, final model.Result)
 			c.Name(v.Node), c.Name(sw.From), final.Place())
 	}
 	return v.Reason
-}
-
-// syncReplicasAfter counts the replicas in v, not including the current primary, that would confirm
-// the commits of to.
-func syncReplicasAfter(c *facts.Cluster, to model.NodeID, v model.View) (count int) {
-	if !c.State.Accepted.Document.Database.SyncAcrossZones {
-		count, _ = model.Report{State: c.State, View: v}.SyncReplicas(c.PrimaryService(), to)
-		return count
-	}
-	for id, n := range v.Nodes { // the primary's report describes another set of replicas
-		svc, _ := n.Status.Service(c.State.Primary.Slot)
-		if id != to && n.Reachable && svc.LastKnown().Streaming && !n.Stalled() && c.SettingsUnder(to, id).Synchronous() {
-			count++
-		}
-	}
-	return count
-}
-
-// whyZonesBlockCommits returns why too few replicas in other zones would confirm the commits of to,
-// even with the current primary as one of them, or "".
-func whyZonesBlockCommits(c *facts.Cluster, to model.NodeID) string {
-	if !c.SyncsAcrossZones(to) || !c.PrimaryService().LastKnown().Writable {
-		return ""
-	}
-	left := syncReplicasAfter(c, to, c.View) + layout.Number(c.SettingsUnder(to, c.State.Primary.Node).Synchronous())
-	if left >= c.State.Accepted.Document.Database.Guarantees() {
-		return ""
-	}
-	return "commits would block after a switchover to " + c.Name(to) + ", because too few replicas outside " +
-		"its zone are streaming (database.syncAcrossZones); bring them back"
 }

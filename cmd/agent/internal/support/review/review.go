@@ -6,14 +6,17 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/text/render"
 	"ferryman/model"
+	"ferryman/upgrade"
 )
 
 // Topics lists the values of Finding.Topic.
-var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names"}
+var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names",
+	"unreplicated"}
 
 // Finding is a risk and what to do about it.
 type Finding struct {
@@ -59,6 +62,7 @@ func Cluster(report model.Report) []Finding {
 	} else if r.State.Standby == nil {
 		r.reviewPrimary()
 	}
+	r.reviewConnections()
 	r.reviewHosts()
 	r.reviewVotes()
 	r.reviewBackups()
@@ -118,6 +122,12 @@ func (r *reviewer) reviewPrimary() {
 		r.add("failover", set("database.failover.mode=automatic"),
 			"failover is manual, so writes stop with the primary's host until an operator acts")
 	}
+	primary, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot)
+	if upgrade.RestartsInPlace(r.State.Policy(), primary) && r.State.FailoverMode() == model.FailoverAutomatic {
+		r.add("unreplicated", "remove or replicate that or, to lose it and prefer availability, "+set("rollout.primaryUpdate=switchover"),
+			"only the primary has %s, so it does not switch over when its host is shut down, and a failover then waits until "+
+				"its maintenance period has ended (15 minutes by default)", render.PrintableLine(strings.Join(primary.Instance.Unreplicated, ", ")))
+	}
 	synchronous := builtin.Resolve(db.Engine).CheckSynchronous != nil
 	switch {
 	case db.Parameters["appendonly"] == "no":
@@ -136,6 +146,31 @@ func (r *reviewer) reviewPrimary() {
 			"a replica in the primary's zone can confirm commits, so the loss of that zone can lose them")
 	}
 }
+
+// reviewConnections adds the running databases to which another node cannot connect. Replication
+// does not show that, because replicas accept no connections for it.
+func (r *reviewer) reviewConnections() {
+	for _, m := range r.members() {
+		v, from, why := r.View.Nodes[m.ID], []string(nil), ""
+		own, _ := v.Status.Service(r.State.Primary.Slot)
+		if !v.Reachable || v.HealthySince.IsZero() || r.Time.Sub(v.HealthySince) < connectionGrace {
+			continue
+		}
+		for _, other := range r.members() {
+			svc, _ := r.View.Nodes[other.ID].Status.Service(own.Slot)
+			if failure := svc.PeerError(own.Address); failure != "" && r.View.Nodes[other.ID].Reachable {
+				from, why = append(from, other.Name), failure
+			}
+		}
+		if len(from) > 0 {
+			r.add("failover", "check the firewall and the listen address of "+m.Name, "%s cannot connect to the database on %s (%s), "+
+				"and so could not replicate from it as the primary", strings.Join(from, " and "), m.Name, render.PrintableLine(why))
+		}
+	}
+}
+
+// connectionGrace is how long the other nodes may take to notice that a database has started.
+const connectionGrace = 5 * time.Second
 
 func (r *reviewer) reviewRoles() {
 	for _, role := range builtin.Resolve(r.doc.Database.Engine).Roles {

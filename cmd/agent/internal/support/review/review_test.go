@@ -81,6 +81,32 @@ func TestReviewIncludesProblemsReportedByNodes(t *testing.T) {
 	}
 }
 
+func TestRisksOfASwitchover(t *testing.T) {
+	slot := model.ServiceStatus{Instance: model.Instance{Unreplicated: []string{"unlogged table cache"}}}
+	cutOff := model.ServiceStatus{Peers: &model.PeerCheck{Failed: map[string]string{"n2:5432": "i/o timeout"}}}
+	for _, tt := range []struct {
+		primary model.ServiceStatus
+		update  model.PrimaryUpdate
+		want    string
+	}{
+		{slot, "", "rollout.primaryUpdate=switchover"},
+		{slot, model.PrimaryUpdateSwitchover, ""},
+		{cutOff, "", "n1 cannot connect to the database on n2 (i/o timeout)"},
+	} {
+		r := cluster("a", "b", "c")
+		r.Time, r.State.Primary.Node, r.State.Accepted.Document.Rollout.PrimaryUpdate = time.Unix(60, 0), "n1", tt.update
+		for id, svc := range map[model.NodeID]model.ServiceStatus{"n1": tt.primary, "n2": {Service: model.Service{Address: "n2:5432"}}} {
+			v := r.View.Nodes[id]
+			v.Status.Services = []model.ServiceStatus{svc}
+			r.View.Nodes[id] = v
+		}
+		found := slices.DeleteFunc(Cluster(r), func(f Finding) bool { return f.Topic == "backups" })
+		if len(found) != min(1, len(tt.want)) || !strings.Contains(fmt.Sprint(found), tt.want) {
+			t.Errorf("got %+v, want %q", found, tt.want)
+		}
+	}
+}
+
 func TestAbandonedSlotIsReported(t *testing.T) {
 	r := cluster("a", "b", "c")
 	v := r.View.Nodes["n2"]

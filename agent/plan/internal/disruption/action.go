@@ -1,0 +1,163 @@
+package disruption
+
+import (
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
+)
+
+// Kind is what a planned action does to the cluster.
+type Kind int
+
+const (
+	// Stop drains or stops a service that is to come back.
+	Stop Kind = iota
+	// Change installs a release or applies parameters, which may lead to a Stop.
+	Change
+	// Host hands a service's host to an operator, who may stop or reboot it.
+	Host
+	// Shutdown stops a service together with all others. The outage is its purpose.
+	Shutdown
+	// Wipe replaces a service's data.
+	Wipe
+	// Remove stops a service permanently.
+	Remove
+	// Switchover begins to move the primary role to the action's node.
+	Switchover
+	// Fence stops the primary's writes, for a switchover to the action's node or, without a node,
+	// for the demotion of the cluster.
+	Fence
+	// Regroup adds a group of nodes, or redistributes data between groups.
+	Regroup
+)
+
+// Purpose says why a service is to be stopped, and thereby which failures count against the stop.
+type Purpose int
+
+const (
+	// Repair may be what ends another failure, so only Ferryman's own disruptions count against it.
+	// It includes the removal of a node and a switchover outside a rollout.
+	Repair Purpose = iota
+	// Update is a rollout's stop. Every unavailable service counts.
+	Update
+	// Request is an operator's restart or reinit, a turn, or upkeep on a healthy server. It is like
+	// Update, but never blocks commits.
+	Request
+)
+
+// Action is something that a rule or a command plans to do.
+type Action struct {
+	Kind Kind
+	Node model.NodeID
+	// Slot is the service. Empty means all services of the node.
+	Slot    string
+	Purpose Purpose
+	// Release is what a Change installs, and Version the version that reads the data after a Wipe.
+	Release model.Release
+	Version string
+	// Consent has the costs that an operator has accepted. Force accepts every harm.
+	Consent model.Consent
+	Force   bool
+
+	stops bool // the step is a drain or a stop
+}
+
+// OfStep returns the action that a step is part of. ok is false if the step takes nothing away, or
+// must never wait: a fence for safety, and the steps of an operation that has been committed.
+func OfStep(c *facts.Cluster, st model.Step) (a Action, ok bool) {
+	s := &c.State
+	slot, stops := Stops(st)
+	a = Action{Node: st.Node, Slot: slot, Version: st.Args.Version, Consent: s.NodeRequests[st.Node].Consent, stops: stops}
+	switch placed, isPlaced := c.PlacedAt(st.Node, slot); {
+	case s.AwaitsReclone(st.Node): // a restore has superseded its data
+		return a, false
+	case st.Op == model.OpFence:
+		sw := s.Switchover
+		return FenceOf(c), sw != nil && !sw.Committed && sw.Back == "" && st.Node == sw.From && s.Failover == nil
+	case st.Op == model.OpAddGroup, st.Op == model.OpRedistribute:
+		a.Kind = Regroup
+	case st.Op == model.OpClone, st.Op == model.OpRewind:
+		a.Kind = Wipe
+	case !stops:
+		return a, false
+	case s.Members[st.Node].Want == model.WantLeaving, c.HasRoles() && (!isPlaced || placed.Stage == model.StageLeaving):
+		a.Kind, a.Consent = Remove, s.Members[st.Node].Consent
+	case st.Rule == model.RuleHosts:
+		a.Kind, a.Force = Host, s.Turns[st.Node].Force
+	case s.NodeRequests[st.Node].Kind == model.RequestReinit && st.Rule == model.RuleRepair:
+		a.Kind = Wipe
+	}
+	switch n, _ := c.Node(st.Node); {
+	case st.Rule == model.RuleUpgrade:
+		a.Purpose = Update
+	case st.Rule == model.RuleUpkeep && c.Unit(n, slot).Down == "": // it repairs nothing
+		a.Purpose = Request
+	}
+	return a, true
+}
+
+// OfMove returns the actions that a transition commits the cluster to.
+func OfMove(c *facts.Cluster, move model.Transition) (all []Action) {
+	s := &c.State
+	for n, svc := range facts.Services(c.Nodes) {
+		a := Action{Node: n.ID(), Slot: svc.Slot, Purpose: Request}
+		switch {
+		case move.Kind == model.MoveTurn && move.Turn == model.TurnGranted && n.ID() == move.Node:
+			a.Kind, a.Force = Host, s.Turns[move.Node].Force
+		case move.Kind == model.MoveShutdown && move.Shutdown == model.ShutdownStopping,
+			move.Kind == model.MoveMajor && move.Phase == model.MajorConverting:
+			a.Kind = Shutdown
+		default:
+			continue
+		}
+		all = append(all, a)
+	}
+	switch move.Kind {
+	case model.MoveBeginSwitchover:
+		all = append(all, Action{Kind: Switchover, Node: move.Node})
+	case model.MoveRunSchedule:
+		all = append(all, Action{Kind: Switchover, Node: move.Node, Consent: RequestedConsent(s.Scheduled.Consent)})
+	}
+	return all
+}
+
+// The requesters of the switchovers that must lose nothing, even if the primary gains unreplicated
+// data while they are being prepared.
+const (
+	ByRollout = "rollout"
+	ByTurn    = "the turn of its host"
+)
+
+// FenceOf returns the planned fence of the primary, for the switchover in progress if there is one.
+func FenceOf(c *facts.Cluster) Action {
+	primary := c.State.Primary
+	a := Action{Kind: Fence, Slot: primary.Slot}
+	if c.IsUpdatingService(primary.Node, primary.Slot) {
+		a.Purpose = Update
+	}
+	if sw := c.State.Switchover; sw != nil {
+		if a.Node = sw.To; sw.By != ByRollout && sw.By != ByTurn {
+			a.Consent = RequestedConsent(sw.Consent)
+		}
+	}
+	return a
+}
+
+// RequestedConsent returns what the request for a switchover has accepted, given the consent that
+// the state has recorded for it. States older than FormatConsents record none.
+func RequestedConsent(recorded model.Consent) model.Consent {
+	return model.Request{Kind: model.RequestSwitchover, Consent: recorded}.Consents()
+}
+
+// Stops returns the service that st drains or stops, if it does.
+func Stops(st model.Step) (slot string, ok bool) {
+	if st.Op == model.OpUpkeepStop && st.Args.Upkeep != nil {
+		return st.Args.Upkeep.Service, true
+	}
+	return st.Service, st.Op == model.OpStop || st.Op == model.OpDrain
+}
+
+// IsStop reports whether st drains or stops a service.
+func IsStop(st *model.Step) bool {
+	_, stops := Stops(*st)
+	return stops
+}
