@@ -104,6 +104,9 @@ func (s State) NodeName(id NodeID) string {
 	if m, ok := s.Members[id]; ok {
 		return m.Name
 	}
+	if i := slices.IndexFunc(s.RetiredHosts, func(h RetiredHost) bool { return h.Node == id }); i >= 0 {
+		return s.RetiredHosts[i].Name
+	}
 	for _, e := range slices.Backward(s.Events) {
 		switch {
 		case e.Node != id || id == "":

@@ -25,6 +25,8 @@ const (
 	EventMemberLeaving EventCode = "member-leaving"
 	// A node was removed.
 	EventMemberLeft EventCode = "member-left"
+	// A host may have the only copy of some writes, and is kept until `ferryman hosts release`.
+	EventHostKept EventCode = "host-kept"
 	// A node's keys were revoked.
 	EventMemberRevoked EventCode = "member-revoked"
 	// A join token was used.

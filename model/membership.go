@@ -47,6 +47,11 @@ func (s State) Takes(r Request) error {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
 			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
 	}
+	if r.Kind == RequestReleaseHost && s.Format < FormatRetiredHosts {
+		return fmt.Errorf("%w: an older agent in this cluster cannot release a host; upgrade all agents first "+
+			"(`ferryman nodes` lists their versions), or give up the host's data and keys with `ferryman "+
+			"leave %s --revoke`", ErrRefused, r.Node)
+	}
 	if r.Restore.IsExtended() && s.Format < FormatOperations {
 		return fmt.Errorf("%w: an older agent in this cluster cannot restore to %s; upgrade all agents first "+
 			"(`ferryman nodes` lists their versions), or restore a copy with --into", ErrRefused, r.Restore)

@@ -181,7 +181,7 @@ var requestCommands = map[RequestKind]string{
 	RequestCancelRestart: "restart --cancel", RequestReinit: "reinit", RequestCancelReinit: "reinit --cancel",
 	RequestAdopt: "adopt", RequestLeave: "leave", RequestRestore: "restore",
 	RequestCancelRestore: "restore --cancel", RequestContinueHosts: "hosts continue",
-	RequestAbortHosts: "hosts abort", RequestCancelTurn: "hosts cancel",
+	RequestAbortHosts: "hosts abort", RequestCancelTurn: "hosts cancel", RequestReleaseHost: "hosts release",
 }
 
 // CommandLine returns the arguments of the ferryman command that takes the action, or "".

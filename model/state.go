@@ -41,6 +41,9 @@ type State struct {
 	Recovered *Recovery `json:"recovered,omitempty"`
 	// Departed are the most recently removed nodes. Their IDs cannot rejoin.
 	Departed []NodeID `json:"departed,omitempty"`
+	// RetiredHosts are the hosts of dead, leaving and former members, oldest first. It requires
+	// FormatRetiredHosts.
+	RetiredHosts []RetiredHost `json:"retiredHosts,omitempty"`
 
 	// Initialised reports that the database was created or adopted. That happens once, on the
 	// bootstrap node Founder.

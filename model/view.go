@@ -164,6 +164,9 @@ type HostsView struct {
 	// Known reports that the api-server has responded to this leader.
 	Known bool     `json:"known"`
 	Names []string `json:"names,omitempty"`
+	// Unjoined are the hosts in Names that the server created at this cluster's request, and has
+	// never seen among its members. Older and custom servers report none.
+	Unjoined []string `json:"unjoined,omitempty"`
 	// Stable is when the list last changed.
 	Stable time.Time `json:"stable,omitzero"`
 	// Minimal reports that the server has only the three conventional endpoints, and chooses which

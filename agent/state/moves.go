@@ -60,6 +60,8 @@ func applyMove(tx *txn.Tx, t model.Transition) error {
 		return members.SetWant(tx, t)
 	case model.MoveForget:
 		return members.Forget(tx, t.Node)
+	case model.MoveRetireHost:
+		return members.RetireHost(tx, t)
 	case model.MoveForgetRequest:
 		tx.State.HostRequest = nil
 	case model.MoveEndHold:

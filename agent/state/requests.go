@@ -71,6 +71,7 @@ var commandNames = map[model.RequestKind]string{
 	model.RequestRotateCA:           "certs database-ca --rotate",
 	model.RequestConfirmCA:          "certs database-ca --confirm",
 	model.RequestAbortHosts:         "hosts abort",
+	model.RequestReleaseHost:        "hosts release",
 }
 
 // describeRequest returns a request as an operator would have typed it.
@@ -162,6 +163,8 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 			return members.SetWant(tx, model.Transition{Node: m.ID, Want: model.WantLeaving,
 				Reason: "requested by " + r.By + upgrade.Detail(r.Reason)})
 		}
+	case model.RequestReleaseHost:
+		return members.ReleaseHost(tx, r.Node)
 	case model.RequestMaintain:
 		return members.SetWant(tx, model.Transition{Node: m.ID, Want: model.WantMaintenance, Reason: r.Reason,
 			Maintenance: &model.Maintenance{Owner: r.By, Reason: r.Reason, Until: tx.At.Add(r.For.Std()), BootID: r.BootID}})
