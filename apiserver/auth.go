@@ -46,7 +46,7 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 }
 
 // withHosts wraps a handler that needs the cluster's hosts.
-func withHosts(handle func(http.ResponseWriter, *http.Request, *hosts)) clusterHandler {
+func withHosts(handle func(http.ResponseWriter, *http.Request, *cluster, *hosts)) clusterHandler {
 	return func(w http.ResponseWriter, r *http.Request, c *cluster) {
 		h := c.hosts.Load()
 		if h == nil {
@@ -54,7 +54,7 @@ func withHosts(handle func(http.ResponseWriter, *http.Request, *hosts)) clusterH
 				http.StatusServiceUnavailable)
 			return
 		}
-		handle(w, r, h)
+		handle(w, r, c, h)
 	}
 }
 

@@ -168,6 +168,9 @@ func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge err
 	c.last.Store(next)
 	c.hear(now, 0)
 	c.touch()
+	if h := c.hosts.Load(); h != nil && next.readable {
+		h.observe(r)
+	}
 	return true, nil
 }
 

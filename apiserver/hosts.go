@@ -46,6 +46,11 @@ type memory struct {
 	// Last is the highest host number. Numbers are never reused, because agents may still know the
 	// old host's name.
 	Last int `json:"last"`
+	// Unjoined are the hosts that were created for a leader, and that no report has had as members.
+	Unjoined []string `json:"unjoined,omitempty"`
+	// Postponed are the hosts that an older leader asked to remove too early. The value reports
+	// whether the host is lost.
+	Postponed map[string]bool `json:"postponed,omitempty"`
 }
 
 func newHosts(p Provisioner, path string, log *slog.Logger) (*hosts, error) {
@@ -79,10 +84,11 @@ func (s *Server) RequestHosts(ctx context.Context, r source.HostRequest) error {
 		return fmt.Errorf("%w: this api-server serves several clusters; use POST /clusters/NAME%s",
 			model.ErrUnsupported, source.PathDesiredHosts)
 	}
-	return s.single.hosts.Load().request(ctx, r)
+	return s.single.hosts.Load().request(ctx, r, s.single.last.Load())
 }
 
-func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
+// request handles r. last is the cluster's latest report.
+func (h *hosts) request(ctx context.Context, r source.HostRequest, last *received) error {
 	if r.NumDesiredHosts < 1 || r.NumDesiredHosts > source.MaxNodes {
 		return fmt.Errorf("%w: numDesiredHosts is %d; expected 1 to %d", model.ErrInvalid, r.NumDesiredHosts, source.MaxNodes)
 	}
@@ -132,8 +138,17 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 			remove = append(remove, name)
 		}
 	}
+	_, static := h.provisioner.(Static)
+	uncounted := slices.Clone(lost)
+	if r.Checked {
+		h.memory.Postponed = nil // this leader decides for itself
+	} else if r.Term != 0 && last.readable && !static {
+		var retired []string
+		remove, lost, retired = h.postponeUnsafe(remove, lost, last)
+		uncounted = append(uncounted, retired...)
+	}
 	present = slices.DeleteFunc(present, func(name string) bool {
-		return slices.Contains(lost, name) || slices.Contains(remove, name)
+		return slices.Contains(uncounted, name) || slices.Contains(remove, name)
 	})
 
 	missing := r.NumDesiredHosts - len(present) - len(h.making)
@@ -150,27 +165,46 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove",
 			"running", len(present), "asked", r.NumDesiredHosts)
 	}
-	if _, static := h.provisioner.(Static); static && len(create)+len(remove) > 0 {
+	if static && len(create)+len(remove) > 0 {
 		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove the hosts %v",
 			model.ErrUnsupported, len(create), remove)
 	} else if static {
 		return h.save()
 	}
+	if r.Term != 0 {
+		all := append(h.memory.Unjoined, create...)
+		h.memory.Unjoined = all[max(0, len(all)-source.MaxNodes):]
+	}
 	if err := h.save(); err != nil {
 		return fmt.Errorf("%w: %w", model.ErrUnavailable, err)
+	}
+	var removals []<-chan struct{}
+	for _, name := range slices.Concat(remove, lost) {
+		removals = append(removals, h.beginRemoval(name, slices.Contains(lost, name)))
 	}
 	h.dealRoles(r.Roles, create)
 	for _, name := range create {
 		roles := h.roles[name]
-		h.begin(h.making, name, "create", func(ctx context.Context) error { return h.create(ctx, name, roles) })
-	}
-	for _, name := range remove {
-		h.begin(h.going, name, "remove", func(ctx context.Context) error { return h.provisioner.Remove(ctx, name, false) })
-	}
-	for _, name := range lost {
-		h.begin(h.going, name, "remove lost", func(ctx context.Context) error { return h.provisioner.Remove(ctx, name, true) })
+		h.begin(h.making, name, "create", func(ctx context.Context) error {
+			for _, finished := range removals { // a pool of a fixed size needs their places
+				<-finished
+			}
+			return h.create(ctx, name, roles)
+		})
 	}
 	return nil
+}
+
+func (h *hosts) beginRemoval(name string, lost bool) (finished <-chan struct{}) {
+	what, done := "remove", make(chan struct{})
+	if lost {
+		what = "remove lost"
+	}
+	h.begin(h.going, name, what, func(ctx context.Context) error {
+		defer close(done)
+		return h.provisioner.Remove(ctx, name, lost)
+	})
+	return done
 }
 
 // begin runs a host operation in the background, and keeps name in the set under until it finishes.
@@ -214,7 +248,7 @@ func (h *hosts) save() error {
 
 const maxRequest = 256 << 10
 
-func postDesiredHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
+func postDesiredHosts(w http.ResponseWriter, r *http.Request, c *cluster, h *hosts) {
 	raw, ok := body(w, r, maxRequest)
 	if !ok {
 		return
@@ -224,7 +258,7 @@ func postDesiredHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
 		http.Error(w, "the request body must be a JSON object such as {\"numDesiredHosts\": 3}", http.StatusBadRequest)
 		return
 	}
-	err := h.request(r.Context(), request)
+	err := h.request(r.Context(), request, c.last.Load())
 	if err != nil {
 		h.log.Warn("rejected a host request", "error", err, "asked", request.NumDesiredHosts, "term", request.Term)
 		http.Error(w, err.Error(), code(err))
@@ -247,7 +281,7 @@ func code(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-func getCurrentHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
+func getCurrentHosts(w http.ResponseWriter, r *http.Request, _ *cluster, h *hosts) {
 	running, err := h.provisioner.List(r.Context())
 	if err != nil {
 		h.log.Error("could not list the hosts", "error", err)
@@ -262,6 +296,9 @@ func getCurrentHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
+	}
+	if unjoined := h.unjoinedAmong(running); len(unjoined) > 0 {
+		w.Header().Set(source.HeaderUnjoinedHosts, strings.Join(unjoined, " "))
 	}
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(raw)

@@ -575,3 +575,19 @@ tests:
             exp_annotations:
               summary: "The certificate of the database on n1 in orders expires within 30 days."
               runbook: docs/operations/monitoring.md#alerts
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_hosts_kept{cluster="orders"}', values: '0x4 1x9 0x9'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: FerrymanHostKept
+      - eval_time: 7m
+        alertname: FerrymanHostKept
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: "A host of orders may have the only copy of some writes; see `ferryman status`, recover them, and run `ferryman hosts release`."
+              runbook: docs/operations/troubleshooting.md#a-host-is-kept
+      - eval_time: 17m
+        alertname: FerrymanHostKept

@@ -61,6 +61,14 @@ groups:
             tables, logical replication slots and any writes that were not replicated.
           runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
+      - alert: FerrymanHostKept
+        expr: max by (cluster) (ferryman_hosts_kept) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A host of {{ $labels.cluster }} may have the only copy of some writes; see `ferryman status`, recover them, and run `ferryman hosts release`."
+          runbook: docs/operations/troubleshooting.md#a-host-is-kept
+
       - alert: FerrymanFailoverNotInForce
         expr: >-
           max by (cluster) (ferryman_failover_automatic) > max by (cluster) (ferryman_failover_in_force)

@@ -256,7 +256,7 @@ var exempt = map[string]string{
 		check-shutdown host-check backup-prepare backup-create backup-verify restore-copy major-rehearse major-prepare
 		major-analyze reserve-follow reserve-check reserve-export
 		TransitionKind: end-node-request drop-schedule begin-bootstrap place-restore end-passage part supersede carry-agents
-		history end-hold forget-request raise-format keys end-turn halt-hosts end-pass standby-seeded expire-promotion way-back
+		history end-hold forget-request raise-format keys end-turn halt-hosts end-pass standby-seeded expire-promotion way-back retire-host
 		RequestKind: cancel-reinit cancel-restart cancel-switchover backup full-backup verify-backup list-backups
 		cancel-restore end-turn cancel-turn abort-hosts pause adopt token use-token drop-token admit keys note add-ca certified
 		rotate-ca confirm-ca`,
@@ -270,7 +270,7 @@ var exempt = map[string]string{
 		TransitionKind: commit-restore back-restore end-restore demote-cluster promote-cluster`,
 	"the loss is its purpose, and its own rule or plan.Judge checks the rest": `Op: upkeep backup-expire request-hosts
 		TransitionKind: fence-restore
-		RequestKind: restore reclaim-backups undo-major release-reserve pause-management resume-management freeze unfreeze`,
+		RequestKind: restore reclaim-backups undo-major release-reserve release-host pause-management resume-management freeze unfreeze`,
 	"it concerns only the Raft quorum": `Op: exit demote remove transfer`,
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
-	"ferryman/agent/plan/internal/facts/topology"
+	"ferryman/agent/plan/internal/facts/retired"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -17,16 +17,12 @@ import (
 // noProvisionerFor is how long the leader believes an API server that said it cannot create hosts.
 const noProvisionerFor = time.Hour
 
-// grow requests hosts until the cluster has want nodes. Leaving nodes are added to the total,
-// because the API server counts them and they may have to stay until their replacement has joined.
+// grow requests hosts until the cluster has want nodes. The API server counts every host that it
+// lists, so leaving nodes and the hosts that it must not destroy yet are added to the total.
 func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
-	args := model.Args{Total: want, Roles: nodes.roles}
-	for _, n := range nodes.replaceable {
-		args.Lost = append(args.Lost, n.Name())
-	}
-	args.Total += facts.Tally(c.Nodes, func(n upgrade.Node) bool {
-		return n.Member.Want == model.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
-	})
+	d := disposeOfHosts(c, nodes, want)
+	leaving := facts.Tally(c.Nodes, func(n upgrade.Node) bool { return isLeavingInOrder(c, n) })
+	args := model.Args{Total: want + leaving + d.staying, Roles: nodes.roles, Remove: d.remove, Lost: d.lost}
 	missing := facts.Count(want-nodes.kept, "more node")
 	switch why := whyNoProvisioning(c); {
 	case why != "" && len(nodes.replaceable) > 0:
@@ -60,18 +56,17 @@ func whyNoProvisioning(c *facts.Cluster) string {
 	return ""
 }
 
-// releaseSurplusHosts tells the API server about hosts that are no longer members, and forgets a
-// request that has been met.
-func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
-	hosts := c.View.Hosts
-	surplus := slices.DeleteFunc(slices.Clone(hosts.Names), func(name string) bool {
-		m, member := c.State.Member(name)
-		return member && !m.Lost
-	})
-	// After `ferryman recover`, a former member may have the best copy of the data.
-	needed := whyDeadCopiesMatter(c) != "" || c.State.Topology != nil && c.State.Topology.Created && !topology.DatabaseUp(c)
-	if hosts.Known && !hosts.Minimal && len(hosts.Names) > want && len(surplus) > 0 && whyNoProvisioning(c) == "" && !needed {
-		requestHosts(c, p, model.Args{Total: want, Remove: surplus})
+// removeRetiredHosts asks the API server to destroy the hosts that have been replaced, and forgets
+// a request that has been met. The total is what remains, so that the server changes nothing else.
+func removeRetiredHosts(c *facts.Cluster, p *proposal, want int, nodes census) {
+	d := disposeOfHosts(c, nodes, want)
+	if d.awaited != "" && whyNoProvisioning(c) == "" {
+		p.wait("hosts", "", "the hosts of former members will be destroyed once %s has caught up", d.awaited)
+	}
+	named := slices.Concat(d.remove, d.lost)
+	remaining := facts.Tally(c.View.Hosts.Names, func(name string) bool { return !slices.Contains(named, name) })
+	if len(named) > 0 && remaining > 0 && retired.ServerHasHosts(c) && whyNoProvisioning(c) == "" {
+		requestHosts(c, p, model.Args{Total: remaining, Remove: d.remove, Lost: d.lost})
 	} else if c.State.HostRequest != nil && !c.Steps.IsRunning(model.OpRequestHosts) {
 		p.move(model.Transition{Kind: model.MoveForgetRequest})
 	}

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/agent/plan/internal/facts/retired"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/internal/rules/operation"
@@ -18,10 +19,34 @@ import (
 
 // census classifies the nodes that run services.
 type census struct {
+	all         []upgrade.Node
 	live        []upgrade.Node
 	replaceable []upgrade.Node // dead, and may be replaced
 	kept        int            // the number of live nodes and of dead ones that may not be replaced
 	roles       map[string]int // the services for which there is no host, by role
+	waits       []*model.Wait  // why dead nodes may not be replaced
+}
+
+func takeCensus(c *facts.Cluster) census {
+	nodes := census{all: c.Serving}
+	if c.HasRoles() {
+		nodes.all, nodes.roles = topology.Hosts(c), nextTopology(c).missing
+	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.IsClaimed(n.ID(), operation.Service) }); reserve != nil {
+		nodes.all = append(slices.Clone(nodes.all), *reserve)
+	}
+	for _, n := range nodes.all {
+		switch {
+		case !c.IsDead(n):
+			nodes.live = append(nodes.live, n)
+		case c.HasRoles() && isHostNeeded(c, n):
+		case !c.HasRoles() && whyNotReplaceable(c, n) != nil:
+			nodes.waits = append(nodes.waits, whyNotReplaceable(c, n))
+		default:
+			nodes.replaceable = append(nodes.replaceable, n)
+		}
+	}
+	nodes.kept = len(nodes.all) - len(nodes.replaceable)
+	return nodes
 }
 
 // resize adds, replaces and removes nodes until there are as many as the desired state asks for.
@@ -32,24 +57,10 @@ func resize(c *facts.Cluster, p *proposal) {
 				"then run `ferryman leave %[1]s`", n.Name(), c.UnreachableFor(n).Round(time.Second))
 		}
 	}
-	hosts, nodes := c.Serving, census{}
-	if c.HasRoles() {
-		hosts, nodes.roles = topology.Hosts(c), nextTopology(c).missing
-	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.IsClaimed(n.ID(), operation.Service) }); reserve != nil {
-		hosts = append(slices.Clone(hosts), *reserve)
+	nodes := takeCensus(c)
+	for _, w := range nodes.waits {
+		p.add(w)
 	}
-	for _, n := range hosts {
-		switch {
-		case !c.IsDead(n):
-			nodes.live = append(nodes.live, n)
-		case c.HasRoles() && isHostNeeded(c, n):
-		case !c.HasRoles() && whyNotReplaceable(c, n) != nil:
-			p.add(whyNotReplaceable(c, n))
-		default:
-			nodes.replaceable = append(nodes.replaceable, n)
-		}
-	}
-	nodes.kept = len(hosts) - len(nodes.replaceable)
 
 	// A dead host is removed only once the topology no longer uses it and others run its services.
 	replaced := firstNode(nodes.replaceable, func(n upgrade.Node) bool {
@@ -60,7 +71,7 @@ func resize(c *facts.Cluster, p *proposal) {
 	case nodes.kept < want:
 		grow(c, p, want, nodes)
 	case replaced != nil:
-		removeDeadNode(c, p, *replaced, nodes.live)
+		removeDeadNode(c, p, *replaced, nodes)
 	case len(nodes.replaceable) > 0 && c.HasRoles():
 		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, func(n upgrade.Node) bool { return topology.MayOfferSpares(c, n) }) {
 			grow(c, p, more, nodes)
@@ -73,12 +84,12 @@ func resize(c *facts.Cluster, p *proposal) {
 		if len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}
-	case len(hosts) <= want:
-		releaseSurplusHosts(c, p, want)
+	case len(nodes.all) <= want:
+		removeRetiredHosts(c, p, want, nodes)
 	case c.HasRoles():
 		shrinkUnused(c, p, nodes)
 	default: // a dead node that must be kept postpones this like any other that is down
-		shrink(c, p, hosts)
+		shrink(c, p, nodes.all)
 	}
 }
 
@@ -97,23 +108,25 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	case replication.IsConnected(c, n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
 			"replicating from the primary; restart the agent on that host", n.Name(), away)
-	case whyDeadCopiesMatter(c) != "": // the request for a replacement destroys the host
+	case whyDeadCopiesMatter(c) != "": // a minimal server may destroy the host
 		return keepDeadNode(n, whyDeadCopiesMatter(c))
 	}
 	return nil
 }
 
 // removeDeadNode removes a dead node whose replacement has joined.
-func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upgrade.Node) {
-	if why := whyDeadNodeStays(c, dead, live); why != "" {
+func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, nodes census) {
+	if why := whyDeadNodeStays(c, dead, nodes); why != "" {
 		p.add(keepDeadNode(dead, why))
 		return
 	}
-	p.move(model.Transition{
-		Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true,
-		Reason: fmt.Sprintf("the node was unreachable for %s and has been replaced",
-			c.UnreachableFor(dead).Round(time.Second)),
-	})
+	reason := fmt.Sprintf("the node was unreachable for %s and has been replaced", c.UnreachableFor(dead).Round(time.Second))
+	// Older state formats have no event of its own for a kept host.
+	if host := (model.RetiredHost{Name: dead.Name(), Kept: retired.WhyKept(c, dead.ID())}); host.Kept != "" &&
+		retired.ServerHasHosts(c) && c.State.Format < model.FormatRetiredHosts {
+		reason += "; " + host.WhyKept() + "; upgrade all agents, then run `ferryman hosts release " + host.Name + "` to give them up"
+	}
+	p.move(model.Transition{Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true, Reason: reason})
 }
 
 func keepDeadNode(n upgrade.Node, why string) *model.Wait {
@@ -137,17 +150,20 @@ func whyDeadCopiesMatter(c *facts.Cluster) string {
 	return ""
 }
 
-func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
+func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, nodes census) string {
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
-	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
+	lagging := firstNode(nodes.live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
 	needed := replication.WhyCopyNeeded(c, dead)
-	switch ungrouped := topology.UnknownGroup(c, dead, live); {
+	copying := retired.LaggingReplacement(c, nodes.live, len(nodes.replaceable))
+	switch ungrouped := topology.UnknownGroup(c, dead, nodes.live); {
 	case lost != nil:
 		return "node " + lost.Name() + " must be removed first"
 	case needed != "":
 		return needed
 	case lagging != nil:
 		return lagging.Name() + " has not caught up with the Raft log"
+	case copying != "" && retired.ServerHasHosts(c) && !c.HasRoles():
+		return "the database on " + copying + " has not caught up"
 	case ungrouped != "":
 		return ungrouped + " has not reported its node group, so it is unknown whether it can replace the " +
 			"unreachable node; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"

@@ -40,7 +40,7 @@ func TestMemberAdmissionMaintenanceAndRemoval(t *testing.T) {
 		try(t, []row{
 			{"a new node is admitted as a non-voter", newcomer(), "admit n4", ""},
 			{"a new node is not admitted while an old member has its address",
-				newcomer().member("n3", func(m *model.Member) { gone(m); m.Address = "n4:7400" }).silent("n3", time.Hour).document(nodes(3)), "demote n3; request-hosts 3 remove [n3] lost []", "admit"},
+				newcomer().member("n3", func(m *model.Member) { gone(m); m.Address = "n4:7400" }).silent("n3", time.Hour).document(nodes(3)), "demote n3", "admit"},
 			{"a failed admission is retried only after a backoff", newcomer().failed(model.OpAdmit, "n4", nil), "", "backoff"},
 			{"maintenance continues until its deadline", calm(3).member("n2", maintenance(time.Second)), "", "maintenance"},
 			{"maintenance expires", calm(3).member("n2", maintenance(0)), "want n2 active", ""},
@@ -98,12 +98,12 @@ func TestMemberAdmissionMaintenanceAndRemoval(t *testing.T) {
 				"vote n4", "quorum"},
 			{"a dead voter is not demoted before the new node votes", func() *sit {
 				return calm(3).add("n4").member("n3", gone).silent("n3", time.Hour)
-			}(), "vote n4; request-hosts 3 remove [n3] lost []", "vote"},
+			}(), "vote n4", "vote"},
 			{"a dead voter is demoted once the new node votes", func() *sit {
 				x := calm(3).add("n4").member("n3", gone).silent("n3", time.Hour)
 				x.v.Raft["n4"] = model.Voter
 				return x
-			}(), "demote n3; request-hosts 3 remove [n3] lost []", ""},
+			}(), "demote n3", ""},
 			{"a leaving primary stays if there is no switchover candidate",
 				leaver("n1").instance("n2", stopReplicating).instance("n3", stopReplicating).instance("n4", stopReplicating), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000; follow n4 epoch 3 from n1:5000; vote n4", "switchover-candidate"},
 		})
@@ -120,7 +120,7 @@ func TestNeededReplicasAreNotRemoved(t *testing.T) {
 	leaver := func() *sit { return sync(calm(4).document(nodes(3)).member("n4", leaving).stopped("n4"), 1) }
 	lost := func() *sit {
 		x := sync(calm(5).silent("n4", time.Hour).document(nodes(4)), 1)
-		x.s.HostRequest = &model.HostRequest{Step: 1, Total: 4, Lost: []string{"n4"}, At: t0.Add(-time.Minute), Answered: true}
+		x.s.HostRequest = &model.HostRequest{Step: 1, Total: 5, At: t0.Add(-time.Minute), Answered: true}
 		return x
 	}
 	behind := func(x *sit) *sit { return x.instance("n1", at(71)) }
@@ -141,7 +141,7 @@ func TestNeededReplicasAreNotRemoved(t *testing.T) {
 		{"a dead node is replaced if another replica has all writes", lost(), "want n4 leaving lost; demote n4", ""},
 		{"a dead node is kept while all remaining replicas lag", behind(lost()), "demote n4", "swap"},
 		{"a dead node is kept while the restarted primary is read-only", sync(lost(), 0).instance("n1", unwritable), "promote n1 epoch 3; demote n4", "swap"},
-		{"with asynchronous replication a dead node is replaced despite lag", sync(behind(lost()), 0), "want n4 leaving lost; demote n4", ""},
+		{"with asynchronous replication a dead node is replaced once the newest has caught up", sync(behind(lost()), 0).instance("n5", at(71)), "want n4 leaving lost; demote n4", ""},
 	})
 }
 
@@ -151,8 +151,8 @@ func stopReplicating(in *model.Instance) { in.Streaming, in.Following = false, "
 func TestDeadNodeIsReplacedBeforeItIsRemoved(t *testing.T) {
 	t.Parallel()
 	dead := func() *sit { return calm(3).silent("n3", time.Minute) }
-	asked := func(x *sit, at time.Duration, total int, lost ...string) *sit {
-		x.s.HostRequest = &model.HostRequest{Step: 1, Total: total, Lost: lost, At: t0.Add(-at), Answered: true}
+	asked := func(x *sit, at time.Duration, total int) *sit {
+		x.s.HostRequest = &model.HostRequest{Step: 1, Total: total, At: t0.Add(-at), Answered: true}
 		return x
 	}
 	newcomer := func(x *sit) *sit { return x.add("n4") }
@@ -161,15 +161,15 @@ func TestDeadNodeIsReplacedBeforeItIsRemoved(t *testing.T) {
 	two := func() *sit { return calm(5).silent("n4", time.Hour).silent("n5", time.Hour) }
 	try(t, []row{
 		{"a node is not dead before dead_after", calm(3).silent("n3", 59*time.Second), "", ""},
-		{"a replacement host is requested for a dead node", dead(), "request-hosts 3 remove [] lost [n3]", "hosts"},
-		{"the host request also counts a leaving node, which stays meanwhile", calm(3).document(nodes(2)).member("n2", leaving).silent("n3", time.Minute), "request-hosts 3 remove [] lost [n3]", "hosts leave"},
+		{"a replacement host is requested for a dead node", dead(), "request-hosts 4 remove [] lost []", "hosts"},
+		{"the host request also counts a leaving node, which stays meanwhile", calm(3).document(nodes(2)).member("n2", leaving).silent("n3", time.Minute), "request-hosts 4 remove [] lost []", "hosts leave"},
 		{"a new leader restarts the dead_after timer", newLeader(dead()), "", ""},
-		{"a dead node stays a member until its replacement has joined", asked(dead(), time.Minute, 3, "n3"), "", "hosts"},
-		{"a dead node stays a member until its replacement has caught up", newcomer(asked(dead(), time.Minute, 3, "n3")).view("n4", func(v *model.NodeView) { v.CaughtUp = false }), "", "swap"},
-		{"a dead node leaves once its replacement has caught up", newcomer(asked(dead(), time.Minute, 3, "n3")), "want n3 leaving lost; vote n4", ""},
+		{"a dead node stays a member until its replacement has joined", asked(dead(), time.Minute, 4), "", "hosts"},
+		{"a dead node stays a member until its replacement has caught up", newcomer(asked(dead(), time.Minute, 4)).view("n4", func(v *model.NodeView) { v.CaughtUp = false }), "", "swap"},
+		{"a dead node leaves once its replacement has caught up", newcomer(asked(dead(), time.Minute, 4)), "want n3 leaving lost; vote n4", ""},
 		{"a dead node waits while another is leaving", two().add("n6").add("n7").member("n5", func(m *model.Member) { m.Want, m.Lost = model.WantLeaving, true }), "demote n5", "swap"},
 		{"the first of two dead nodes is replaced first", two().add("n6").add("n7"), "want n4 leaving lost; vote n6", ""},
-		{"with one replacement for two dead nodes, one is demoted and neither leaves yet", asked(two(), time.Minute, 5, "n4", "n5").add("n6"), "demote n4", "hosts"},
+		{"with one replacement for two dead nodes, one is demoted and neither leaves yet", asked(two(), time.Minute, 7).add("n6"), "demote n4", "hosts"},
 		{"the primary is never replaced", func() *sit {
 			x := calm(3).silent("n1", time.Hour)
 			x.v.Self = "n2"
@@ -249,7 +249,7 @@ func TestWhenHostsAreRequestedFromTheAPIServer(t *testing.T) {
 			{"minimal server: an undelivered request is replaced with a lower total",
 				minimal(asked(grow(), 2*time.Second, six)).failed(model.OpRequestHosts, "n1", notAsked), "request-hosts 5 remove [] lost []", "hosts"},
 			{"the total includes the hosts of leaving nodes", leaves(grow()), "request-hosts 6 remove [] lost []", "hosts"},
-			{"the total excludes a leaving node that is dead", leaves(grow()).silent("n3", time.Hour), "request-hosts 5 remove [] lost []", "hosts"},
+			{"the total excludes a leaving node whose host is gone", leaves(grow()).silent("n3", time.Hour).lists("n1", "n2"), "request-hosts 5 remove [] lost []", "hosts"},
 			{"a lower total is requested once the leaving node is gone", asked(grow(), time.Minute, six), "request-hosts 5 remove [] lost []", "hosts"},
 			{"minimal server: a higher total waits while hosts boot", minimal(asked(grow(), time.Minute, four)), "", "hosts"},
 			{"minimal server: a higher total is requested once the hosts exist", surplus(minimal(asked(grow(), time.Minute, four)), "n4"), "request-hosts 5 remove [] lost []", "hosts"},
@@ -276,10 +276,8 @@ func TestWhenHostsAreRequestedFromTheAPIServer(t *testing.T) {
 			{"no node leaves during a switchover", shrink().switching(nil).open(model.OpFence, "n1", nil), "", "shrink"},
 			{"minimal server: the total is lowered by one", minimal(terminates(calm(5).document(nodes(3)))), "request-hosts 4 remove [] lost []", ""},
 			{"minimal server: the total is not lowered unless every node leaves on termination", minimal(calm(5).document(nodes(3))), "", "shrink"},
-			{"the server is asked to remove hosts that have left", surplus(calm(3), "n9"), "request-hosts 3 remove [n9] lost []", ""},
-			{"a server without a provisioner is not asked to remove hosts", surplus(withoutProvisioner(calm(3), time.Minute), "n9"), "", ""},
 			{"without a provisioner the planner chooses the node to remove", withoutProvisioner(minimal(terminates(calm(5).document(nodes(3)))), time.Minute), "want n5 leaving", ""},
-			{"minimal server: the removal of a named host is not requested", surplus(minimal(calm(3)), "n9"), "", ""},
+			{"minimal server: the removal of a named host is not requested", minimal(calm(4).document(nodes(3)).former("n4")), "", ""},
 			{"a fulfilled request is forgotten", asked(calm(3), time.Minute, func(r *model.HostRequest) { r.Total = 3 }), "forget-request", ""},
 		})
 	})

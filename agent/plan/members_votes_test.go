@@ -63,9 +63,9 @@ func TestRaftVoterAssignment(t *testing.T) {
 		{"a briefly unreachable voter is not demoted", all(4).silent("n4", time.Second), "demote n3", ""},
 		{"no voter is demoted during a node update", all(4).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n2"), "stop n2", ""},
 		{"a voter that is demoted for its restart is not replaced", lent(all(3).add("n4").document(nodes(4)), "n2"), "exit n2", ""},
-		{"a dead voter of three keeps its vote until it is replaced", calm(3).silent("n3", time.Hour), "request-hosts 3 remove [] lost [n3]", ""},
-		{"a dead voter of four is demoted", all(4).silent("n4", time.Hour), "demote n4; request-hosts 4 remove [] lost [n4]", ""},
-		{"a dead voter is not demoted if no majority would remain", all(4).silent("n4", time.Hour).silent("n3", time.Second).silent("n2", time.Second), "request-hosts 4 remove [] lost [n4]", ""},
+		{"a dead voter of three keeps its vote until it is replaced", calm(3).silent("n3", time.Hour), "request-hosts 4 remove [] lost []", ""},
+		{"a dead voter of four is demoted", all(4).silent("n4", time.Hour), "demote n4; request-hosts 5 remove [] lost []", ""},
+		{"a dead voter is not demoted if no majority would remain", all(4).silent("n4", time.Hour).silent("n3", time.Second).silent("n2", time.Second), "request-hosts 5 remove [] lost []", ""},
 	})
 }
 

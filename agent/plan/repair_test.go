@@ -56,7 +56,7 @@ func TestRepairInitializesAndStartsServices(t *testing.T) {
 		{"a stopped database is started if a timed-out initialisation may have created it", found().ended(model.OpInitialise, "n1", model.Outcome{Status: model.StatusTimedOut}, ago(time.Minute)), "start n1", ""},
 		{"a stopped database is started once it is adopted", func() *sit { x := found(); x.s.Initialised, x.s.Founder = true, "n1"; return x }(), "start n1", "no-primary"},
 		{"initialisation waits until every node has reported", fresh().neverReported("n3"), "", "unheard"},
-		{"initialisation does not wait for a dead node", fresh().silent("n3", time.Minute).view("n3", func(v *model.NodeView) { v.Known = false }), "initialise n1; request-hosts 3 remove [] lost [n3]", ""},
+		{"initialisation does not wait for a dead node", fresh().silent("n3", time.Minute).view("n3", func(v *model.NodeView) { v.Known = false }), "initialise n1; request-hosts 4 remove [] lost []", ""},
 		{"nothing is started without a desired state", noDocument(newcomer(calm(3))), "", "no-document"},
 
 		{"a stopped replica is started", calm(3).stopped("n2"), "start n2", ""},

@@ -53,14 +53,13 @@ func TestMissingReportAllowsNoDataLoss(t *testing.T) {
 		}), "", "no-primary"},
 		{"a promotion does not wait for a dead host", promoting().silent("n3", 10*time.Second), "preflight n1 ", ""},
 		{"a standby whose position is unknown is kept", unknown("east:5432"), "", "no-primary"},
-		{"unless all its WAL is from the archive", unknown(), "request-hosts 3 remove [] lost [n3]", ""},
+		{"unless all its WAL is from the archive", unknown(), "request-hosts 4 remove [] lost []", ""},
 	})
 }
 
 func TestNoHostIsDestroyedWithNeededData(t *testing.T) {
 	t.Parallel()
-	surplus := calm(3).silent("n1", time.Second).lead("n2")
-	surplus.v.Hosts.Names = append(surplus.v.Hosts.Names, "n9")
+	surplus := calm(4).document(nodes(3)).former("n4").silent("n1", time.Second).lead("n2")
 	crashing := calm(3).document(nodes(2)).member("n2", func(m *model.Member) { m.Witness, m.Services = true, nil }).
 		silent("n3", time.Hour).stopped("n1").service("n1", func(s *model.ServiceStatus) { s.Unit.Result, s.Instance.Initialised = "exit-code", true })
 	for _, age := range []time.Duration{5 * time.Minute, 4 * time.Minute, time.Second} {

@@ -507,6 +507,8 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 		{"a previous leader's request is sent again", false, true, nil, 1, true, nil},
 		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false, nil},
 		{"nor if it destroys a host", false, true, nil, 0, false, []string{"n2"}},
+		{"lost hosts are named to a minimal server", true, false, model.ErrUnsupported, 1, false, []string{"n2"}},
+		{"but not to one that only looked minimal", true, false, reconcile.Unheard{Err: errors.New("report refused")}, 0, false, []string{"n2"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

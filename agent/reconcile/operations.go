@@ -44,7 +44,8 @@ func (t *term) operate(s model.State) {
 		*busy = true
 		ctx, cancel := context.WithCancel(t.ctx)
 		t.operating[st.ID] = cancel
-		job := leaderStep{step: st, member: s.Members[st.Node], inherited: st.Since.Before(t.began)}
+		job := leaderStep{step: st, member: s.Members[st.Node], inherited: st.Since.Before(t.began),
+			forMinimal: t.view.Hosts.Minimal}
 		t.owned.Go(func() { t.carryOut(ctx, job) })
 	}
 }
@@ -55,6 +56,8 @@ type leaderStep struct {
 	member model.Member
 	// inherited reports that the step was committed before this node became leader.
 	inherited bool
+	// forMinimal reports that the leader took the api-server for a minimal one.
+	forMinimal bool
 }
 
 func (t *term) carryOut(ctx context.Context, op leaderStep) {
@@ -209,6 +212,13 @@ func (t *term) sendHostRequest(ctx context.Context, op leaderStep) error {
 	if op.inherited && len(op.step.Args.Lost)+len(op.step.Args.Remove) > 0 {
 		return errors.New("the Raft leader changed during a request to destroy hosts; the new leader " +
 			"will repeat it if their data are still not needed")
+	}
+	// A server also looks minimal while its reports fail. It would destroy the hosts at once.
+	if op.forMinimal && len(op.step.Args.Lost) > 0 {
+		if r, _ := t.loop.Report(); !errors.Is(t.Hosts.Report(ctx, r), model.ErrUnsupported) {
+			return Unheard{errors.New("the request for hosts was not sent, because it names lost hosts, " +
+				"and the api-server may destroy them before they are replaced; check that it accepts status reports")}
+		}
 	}
 	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {

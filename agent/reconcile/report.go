@@ -98,7 +98,11 @@ func (t *term) push() {
 func (t *term) pollHosts() {
 	for {
 		names, minimal, err := t.Hosts.Current(t.ctx)
-		if t.ctx.Err() != nil || !t.enqueue(func(t *term) { t.hosts(names, minimal, err, time.Now()) }) {
+		list := model.HostsView{Names: names, Minimal: minimal}
+		if server, ok := t.Hosts.(interface{ UnjoinedHosts() []string }); ok {
+			list.Unjoined = server.UnjoinedHosts()
+		}
+		if t.ctx.Err() != nil || !t.enqueue(func(t *term) { t.hosts(list, err, time.Now()) }) {
 			return
 		}
 		select {
@@ -109,7 +113,7 @@ func (t *term) pollHosts() {
 	}
 }
 
-func (t *term) hosts(names []string, minimal bool, err error, at time.Time) {
+func (t *term) hosts(list model.HostsView, err error, at time.Time) {
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -122,7 +126,7 @@ func (t *term) hosts(names []string, minimal bool, err error, at time.Time) {
 		h.Unmade = time.Time{} // the server may restart with a provisioner
 		return                 // keep the last known list
 	}
-	names = slices.Clone(names)
+	names := slices.Clone(list.Names)
 	for i, n := range names {
 		if host, _, err := net.SplitHostPort(n); err == nil {
 			names[i] = host
@@ -133,8 +137,8 @@ func (t *term) hosts(names []string, minimal bool, err error, at time.Time) {
 	if !h.Known || !slices.Equal(h.Names, names) {
 		h.Names, h.Stable, t.changed = names, at, true
 	}
-	if h.Minimal != minimal {
-		h.Minimal, t.changed = minimal, true
+	if h.Minimal != list.Minimal || !slices.Equal(h.Unjoined, list.Unjoined) {
+		h.Minimal, h.Unjoined, t.changed = list.Minimal, list.Unjoined, true
 	}
 	h.Known = true
 }

@@ -88,15 +88,20 @@ func (w *world) checkBestCopy(to, failed *simNode, decided time.Time, ruledOut [
 func countHeld(writes, log []int) int { return len(writes) - len(missing(writes, log)) }
 
 // checkDestroyedHosts reports a violation if a request that was just committed lets the API server
-// destroy the last copy of an acknowledged write. A fault after the decision excuses it.
+// destroy the last copy of an acknowledged write, even one that a failover has given up. A fault
+// after the decision excuses it.
 func (w *world) checkDestroyedHosts(before model.State) {
+	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
+		st, _ := w.state.Step(id)
+		w.checkDoomedHosts(st)
+	}
 	// While a cluster is being created from a backup, the backup has all writes.
 	if r := w.state.Restore; w.hasTiers() || w.minimal || r != nil && r.Bootstrap && w.state.Primary.Epoch == 0 {
 		return
 	}
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
 		st, _ := w.state.Step(id)
-		doomed, lacking := slices.Concat(st.Args.Lost, st.Args.Remove), w.acked
+		doomed, lacking := slices.Concat(st.Args.Lost, st.Args.Remove), w.once
 		if len(doomed) == 0 {
 			continue
 		}

@@ -86,8 +86,10 @@ func (w *world) quorum() bool {
 // provision simulates the reference API server, or a minimal one that only counts hosts.
 func (w *world) provision(a model.Args) {
 	w.counts["host requests"]++
-	if w.kind == kindRoles {
+	if w.kind == kindRoles || !w.minimal {
 		w.destroy(a.Lost)
+	}
+	if w.kind == kindRoles {
 		defer func(before int) { w.promiseRoles(a, len(w.hosts)-before) }(len(w.hosts))
 	}
 	running := len(w.hosts)
@@ -116,6 +118,11 @@ func (w *world) provision(a model.Args) {
 		w.log("the api-server stops %s", victim.name)
 		w.commit(state.Command{Request: &model.Request{Kind: model.RequestLeave, Node: victim.name, By: victim.name}})
 		return
+	}
+	if fault := w.provisionerFault(); fault == failsToCreate {
+		return
+	} else if fault == listsDomains || fault == listsStranger {
+		running++
 	}
 	for ; running < a.Total; running++ {
 		h := pendingHost{name: fmt.Sprintf("n%d", w.made+len(w.hosts)+1), at: w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond), lost: w.faults && w.rng.IntN(6) == 0}

@@ -321,7 +321,7 @@ func (w *world) observe() {
 			names = append(names, n.name)
 		}
 	}
-	if !w.view.Hosts.Known || !slices.Equal(names, w.view.Hosts.Names) {
+	if names = w.listed(names); !w.view.Hosts.Known || !slices.Equal(names, w.view.Hosts.Names) {
 		w.view.Hosts.Stable = w.now
 	}
 	w.view.Hosts.Names, w.view.Hosts.Known = names, true

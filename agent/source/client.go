@@ -41,7 +41,14 @@ type HostRequest struct {
 	Term uint64 `json:"term,omitempty"`
 	// Generation is the generation of the accepted desired state.
 	Generation uint64 `json:"generation,omitempty"`
+	// Checked reports that the leader names only hosts that the cluster can do without. Leaders
+	// before 0.6.0 also name hosts that are still needed.
+	Checked bool `json:"checked,omitempty"`
 }
+
+// HeaderUnjoinedHosts is an optional header of the host list. It names, separated by spaces, the
+// hosts that the server created at a leader's request and has never seen among the members.
+const HeaderUnjoinedHosts = "Ferryman-Unjoined-Hosts"
 
 // Host is one entry of the api-server's list.
 type Host struct {
@@ -60,7 +67,8 @@ const maxHostList = 256 << 10
 type Client struct {
 	connection *connection
 	remote     Remote
-	full       atomic.Bool // the server has accepted a report
+	full       atomic.Bool  // the server has accepted a report
+	unjoined   atomic.Value // string: the HeaderUnjoinedHosts of the latest list
 }
 
 // NewClient returns a client for the api-server at base URL r.URL. It does not connect yet.
@@ -100,7 +108,14 @@ func (c *Client) CurrentHosts(ctx context.Context) ([]Host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot get the host list from the api-server: GET %s: %w", u.Redacted(), err)
 	}
+	c.unjoined.Store(got.header.Get(HeaderUnjoinedHosts))
 	return hosts, nil
+}
+
+// UnjoinedHosts returns the names in the HeaderUnjoinedHosts of the latest list.
+func (c *Client) UnjoinedHosts() []string {
+	header, _ := c.unjoined.Load().(string)
+	return strings.Fields(header)
 }
 
 // ParseHosts parses a list such as ["n1", "n2:7440"].

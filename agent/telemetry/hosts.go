@@ -19,6 +19,14 @@ func (p *page) hosts(r model.Report) {
 	p.all("hosts_differing_packages", "Number of packages, including the kernel, whose versions differ between the hosts.",
 		float64(len(r.DifferingPackages())))
 	p.all("hosts_pending", "Number of hosts that the current pass has yet to update.", float64(len(s.PendingHosts())))
+	kept := 0
+	for _, w := range r.Decision.Waits {
+		if w.Code == "host-kept" {
+			kept++
+		}
+	}
+	p.all("hosts_kept", "Number of hosts that may have the only copy of some writes, and wait for `ferryman hosts release`.",
+		float64(kept))
 	p.all("hosts_halted", "Whether a failed turn has halted the work on all hosts.", truth(s.HostsHalt != nil))
 	p.all("stopped", "Whether the desired state keeps the whole cluster stopped.", truth(s.Shutdown.KeepsStopped()))
 }

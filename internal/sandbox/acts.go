@@ -291,13 +291,21 @@ func (p *Session) kill(ctx context.Context, pick func(model.Report) model.NodeID
 		return err
 	}
 	p.view.note("killed all processes of host %s", victim.Name)
+	kept := false
 	if err := p.Until(ctx, func(r model.Report) error {
 		if _, there := r.State.Members[victim.ID]; there {
 			return fmt.Errorf("%s has not been removed from the cluster", victim.Name)
 		}
+		kept = slices.ContainsFunc(r.State.RetiredHosts, func(h model.RetiredHost) bool { return h.Node == victim.ID && h.Kept != "" })
 		return Settled(p.Doc, p.Doc.Database.Version)(r)
 	}); err != nil {
 		return err
+	}
+	if kept {
+		if err := p.Cluster.Request(ctx, model.Request{Kind: model.RequestReleaseHost, Node: victim.Name}); err != nil {
+			return err
+		}
+		p.view.note("released host %s, which was kept in case it had the only copy of a write", victim.Name)
 	}
 	return p.Writes(ctx, 20)
 }

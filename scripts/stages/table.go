@@ -100,6 +100,7 @@ const (
 
 	// The end-to-end tests that need nothing but Go.
 	rolloutTests = "AgentRestartsAndRefusedJoins ScalingAndHostLoss RolloutSurvivesLeaderCrashAtEveryStep " +
+		"LostPrimaryHostIsKeptUntilReleased " +
 		"ClusterWorksWithMinimalAPIServer QuorumIsPermanentlyLost StartsFromOlderReleaseData " +
 		"RotatedKeysSurviveAgentCrashes AgentRestartsDoNotInterruptWrites "
 	failoverTests = "RepeatedFailoversAndSwitchovers SingleAndDoubleProcessFaults FailoverWithoutAPIServer " +

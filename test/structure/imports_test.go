@@ -322,7 +322,11 @@ var folders = []struct {
 		"model", "upgrade", "agent/plan/internal/facts", topics + "positions", "agent/plan/internal/steplog",
 		"internal/rules/election",
 	}},
+	{topics + "retired", []string{
+		"model", "upgrade", "agent/plan/internal/facts", topics + "replication", topics + "survey", topics + "topology",
+	}},
 	{"agent/plan", []string{
+		topics + "retired",
 		"model", "upgrade", "agent/plan/internal/disruption", "agent/plan/internal/facts", topics + "health",
 		topics + "positions", topics + "replication", topics + "successor", topics + "survey", topics + "topology",
 		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
@@ -422,7 +426,7 @@ var folders = []struct {
 	{"internal/fleet/dashboard", []string{"model", "internal/fleet", "internal/text/render"}},
 	{"apiserver", []string{
 		"model", "agent/source", "agent/text", "internal/fleet/dashboard", "internal/fleet", "internal/fleet/fleetstore", "internal/wait",
-		"internal/text/redact", "internal/host/dirwatch", "internal/host/settle",
+		"internal/text/redact", "internal/host/dirwatch", "internal/host/settle", "agent/plan",
 	}},
 	{"apiserver/minimal", nil},
 

@@ -1,7 +1,6 @@
 package steplog
 
 import (
-	"slices"
 	"time"
 
 	"ferryman/model"
@@ -21,12 +20,4 @@ func (l Log) LastRedistribution() *model.Step {
 	return l.newest(func(st *model.Step) bool {
 		return st.Op == model.OpRedistribute && !st.Open() && len(st.Outcome.Result.Blockers) == 0
 	})
-}
-
-// ReportedLostAfter reports whether a request for hosts after t has named the given host as lost.
-func (l Log) ReportedLostAfter(host string, t time.Time) bool {
-	return l.newest(func(st *model.Step) bool {
-		return st.Op == model.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host) &&
-			(!Failed(st) || len(st.Outcome.Result.Blockers) == 0) // otherwise it certainly had no effect
-	}) != nil
 }

@@ -33,7 +33,13 @@ func hostsCommand() *cobra.Command {
 not reboot its host. If the turn had begun or belongs to a pass, no other host gets one until
 "ferryman hosts continue".`,
 			Args: cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] },
-			Message: "the turn is cancelled"}.Command())
+			Message: "the turn is cancelled"}.Command(),
+		cli.RequestCommand{Kind: model.RequestReleaseHost, Use: "release HOST", Short: "Let the provisioner destroy a kept host",
+			Long: `A lost or removed host is kept if it may have the only copy of some writes, as after a failover
+with asynchronous replication. Copy what you need from its disk, then release it. The provisioner
+destroys the host and its data once it has been replaced.`,
+			Args: cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] }, Deferrable: true,
+			Message: "the host is released, and will be destroyed once it has been replaced"}.Command())
 }
 
 // hostData is one host in the output of `hosts status -o json`.

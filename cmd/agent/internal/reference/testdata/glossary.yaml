@@ -30,6 +30,7 @@ waits:
   frozen: The cluster is frozen. Run `ferryman unfreeze` to continue.
   group: Stopping the service could leave its node group without a copy of the data.
   halted: The rollout has halted and needs an operator.
+  host-kept: A host may have the only copy of some writes. Recover them if you need them, then run `ferryman hosts release`.
   hosts: More hosts are needed, a provisioning request is pending, or the api-server cannot list hosts.
   hosts-halted: A turn has failed, so no other host gets one. Fix the cause, then run `ferryman hosts continue`.
   hosts-not-enabled: A pass is waiting for hosts whose root has installed no update program.
@@ -104,6 +105,7 @@ waits:
   turn-overdue: A host has not returned in the time allowed. Repair it, or run `ferryman hosts cancel NODE`.
   two-voters: Automatic failover needs three voters. Add a node or a witness.
   unheard: A node has not reported the state of its database yet, so none is created.
+  unknown-hosts: The API server lists hosts that are not known as members. They are never destroyed automatically.
   unmanaged: Management is paused. Run `ferryman resume` to continue.
   unobservable: The agent cannot query the primary, which is alive and is left running.
   unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.

@@ -1,0 +1,127 @@
+// Package retired has the facts about hosts that are no longer nodes of the cluster: which ones are
+// known to have been members, and which may have the only copy of a write.
+//
+// The API server's list is evidence for keeping and counting a host, never for destroying one. It
+// may be incomplete, include other machines, or spell names differently.
+package retired
+
+import (
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// Host is the host of a former member.
+type Host struct {
+	model.RetiredHost
+	// Lost reports that its agent did not shut down when it left.
+	Lost bool
+	// Removable reports that the host may still exist, and may be destroyed once it is replaced.
+	Removable bool
+}
+
+// ServerHasHosts reports whether the API server has hosts, and destroys only those that it is told
+// to.
+func ServerHasHosts(c *facts.Cluster) bool { return !c.View.Hosts.Minimal && len(c.View.Hosts.Names) > 0 }
+
+// Hosts returns the hosts of former members that are kept, are listed, or have yet to be removed.
+// Where the state has no record, as before model.FormatRetiredHosts, it relies on the events.
+func Hosts(c *facts.Cluster) (hosts []Host) {
+	former := slices.Clone(c.State.RetiredHosts)
+	for i := range c.State.Events {
+		if e := &c.State.Events[i]; e.Code == model.EventMemberLeft && ServerHasHosts(c) {
+			if _, recorded := Record(c, e.Node); !recorded {
+				former = append(former, model.RetiredHost{Node: e.Node, Name: c.State.NodeName(e.Node), At: e.Time})
+			}
+		}
+	}
+	for _, record := range former {
+		if _, member := c.State.Members[record.Node]; member {
+			continue
+		}
+		h := Host{RetiredHost: record, Lost: !c.Steps.Attempts(record.Node, "", model.OpDepart, 0).AnyDone()}
+		// A list has only running hosts, so a lost host is removed once even if it is not listed.
+		unremoved := h.Lost && c.Steps.Covers(h.At) && !c.Steps.RemovalAcceptedAfter(h.Name, joinedAt(c, h.Node))
+		_, reused := c.State.Member(h.Name)
+		if h.Kept == "" && (reused || !unremoved && ListedAs(c, model.Member{Name: h.Name}) == "") {
+			continue
+		}
+		listed := slices.Contains(c.View.Hosts.Names, h.Name)
+		h.Kept = WhyKept(c, h.Node)
+		h.Removable = !reused && (listed && !mayRunAnotherMember(c, h) || !listed && unremoved)
+		hosts = append(hosts, h)
+	}
+	for i, h := range hosts { // a host can have had several members
+		hosts[i].Removable = h.Removable && !slices.ContainsFunc(hosts, func(o Host) bool { return o.Name == h.Name && o.Kept != "" })
+	}
+	return hosts
+}
+
+// mayRunAnotherMember reports whether a node that is not listed has joined since h began to leave.
+// That may be h with a new name.
+func mayRunAnotherMember(c *facts.Cluster, h Host) bool {
+	left := eventTime(c, model.EventMemberLeaving, h.Node)
+	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+		return !n.Member.Joined.Before(left) && ListedAs(c, n.Member) == ""
+	})
+}
+
+// ListedAs returns the entry of the API server's list that is probably the host of m, or "". That is
+// m's name, with or without a domain, or else the host in its address.
+func ListedAs(c *facts.Cluster, m model.Member) string {
+	names := c.View.Hosts.Names
+	if slices.Contains(names, m.Name) {
+		return m.Name
+	}
+	address, _, _ := net.SplitHostPort(m.Address)
+	for _, name := range names {
+		a, b := strings.ToLower(name)+".", strings.ToLower(m.Name)+"."
+		if _, other := c.State.Member(name); !other && (strings.HasPrefix(a, b) || strings.HasPrefix(b, a) || name == address) {
+			return name
+		}
+	}
+	return ""
+}
+
+// Strangers returns the listed hosts that have the name of neither a member nor one of former.
+func Strangers(c *facts.Cluster, former []Host) []string {
+	return slices.DeleteFunc(slices.Clone(c.View.Hosts.Names), func(name string) bool {
+		_, member := c.State.Member(name)
+		return member || slices.ContainsFunc(former, func(h Host) bool { return h.Name == name && (h.Removable || h.Kept != "") })
+	})
+}
+
+// NeverJoined returns the hosts that the API server created for this cluster, and that have had
+// time to join. It returns none while a member or kept host is not listed under its own name,
+// because it could be one of them.
+func NeverJoined(c *facts.Cluster, former []Host) []string {
+	list := c.View.Hosts
+	unlisted := func(name string) bool { return !slices.Contains(list.Names, name) }
+	if len(list.Unjoined) == 0 || c.Now.Sub(list.Stable) < c.View.Limits.ProvisionTimeout.Std() ||
+		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return !n.Member.Witness && unlisted(n.Name()) }) ||
+		slices.ContainsFunc(former, func(h Host) bool { return h.Kept != "" && unlisted(h.Name) }) {
+		return nil
+	}
+	return slices.DeleteFunc(Strangers(c, former), func(name string) bool {
+		return !slices.Contains(list.Unjoined, name) || slices.ContainsFunc(former, func(h Host) bool { return h.Name == name })
+	})
+}
+
+// createPatience is how long the creation of a replacement must have failed before a redundant host
+// is destroyed to make room for it.
+const createPatience = 15 * time.Minute
+
+// CreationKeepsFailing reports whether the API server has accepted requests for hosts, but no node
+// has joined, for createPatience after the time since.
+func CreationKeepsFailing(c *facts.Cluster, since time.Time) bool {
+	for _, n := range c.Nodes {
+		since = facts.Later(since, n.Member.Joined)
+	}
+	first := c.Steps.FirstHostRequestAfter(since)
+	return first != nil && c.Now.Sub(first.Since) >= createPatience
+}
