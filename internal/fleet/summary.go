@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 
@@ -216,6 +217,9 @@ func rolloutOf(r model.Report) *Rollout {
 		} else if i := slices.IndexFunc(r.Decision.Waits, waitsForRollout); i >= 0 {
 			out.Reason = r.Decision.Waits[i].Reason
 		}
+	}
+	if what := render.Scaling(r.State); what != "" {
+		out.Status, out.Reason, out.Ended = RolloutRunning, what, time.Time{}
 	}
 	out.Reason = clip(model.Brief(out.Reason), maxText)
 	return out

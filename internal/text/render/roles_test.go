@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -129,6 +130,32 @@ func TestWritesWithRoles(t *testing.T) {
 		tt.fault(r)
 		if w := r.AssessWrites(); w.Status != tt.status || w.Code != tt.code {
 			t.Errorf("%s: writes are %+v, want %s (%s)", name, w, tt.status, tt.code)
+		}
+	}
+}
+
+func TestRolloutLastsUntilServicesHaveTheirData(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		dataNodes int
+		stage     model.PlacementStage
+		want      string
+	}{
+		{6, model.StageActive, "in progress: services have yet to be added"},
+		{4, model.StageJoining, "in progress: services have yet to be added"},
+		{4, model.StageRedistributing, "in progress: the data are being redistributed"},
+		{4, model.StageActive, "generation 2, completed"},
+	} {
+		r, complete := withRoles(), model.PartProgress{Status: model.PartComplete}
+		r.State.Rollout = &model.Rollout{Generation: 2, Opened: r.Time.Add(-time.Minute), Ended: r.Time,
+			Parts: map[model.Part]model.PartProgress{model.PartAgents: complete, model.PartDatabase: complete}}
+		r.State.Accepted.Document.Database.Roles = map[string]model.RoleSpec{
+			"management": {Count: 1}, "data": {Count: tt.dataNodes}, "sql": {Count: 2},
+		}
+		r.State.Topology.Services[3].Stage, r.State.Topology.Services[6].Stage = tt.stage, model.StageActive
+		var got bytes.Buffer
+		if err := render.Status(&got, r, render.Options{}); err != nil || !strings.Contains(got.String(), tt.want) {
+			t.Errorf("%+v: %v\n%s", tt, err, &got)
 		}
 	}
 }

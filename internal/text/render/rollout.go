@@ -122,14 +122,15 @@ func Plan(w io.Writer, rep model.Report, o Options) error {
 	return p.err
 }
 
+func hasSucceeded(one *model.Rollout) bool {
+	return one != nil && !one.Open() &&
+		!slices.ContainsFunc(model.Parts[:], func(part model.Part) bool { return one.Parts[part].Status != model.PartComplete })
+}
+
 // rolloutSummary prints a successful rollout on one line, and any other in full.
 func (r report) rolloutSummary(p *page) {
 	one := r.State.Rollout
-	succeeded := one != nil && !one.Open()
-	for _, part := range model.Parts {
-		succeeded = succeeded && one.Parts[part].Status == model.PartComplete
-	}
-	if !succeeded {
+	if !hasSucceeded(one) || IsScaling(r.State) {
 		r.rollout(p)
 		return
 	}
@@ -139,6 +140,12 @@ func (r report) rolloutSummary(p *page) {
 func (r report) rollout(p *page) {
 	if r.State.Rollout == nil {
 		p.line(text{"Rollout ", dim}, text{s: "none"})
+		return
+	}
+	if what := Scaling(r.State); what != "" {
+		one := r.State.Rollout
+		p.line(text{"Rollout ", dim}, text{s: fmt.Sprintf("generation %d, started %s ago, ", one.Generation, r.ago(one.Opened))},
+			text{PartStatus(model.PartOpen), amber}, text{s: ": " + what})
 		return
 	}
 	r.oneRollout(p, *r.State.Rollout)

@@ -136,7 +136,7 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 		}
 		err := rolloutResult(*now)
 		w.restoring = r.State.AwaitsBootstrap() || w.restoring && r.AssessWrites().Status == model.WritesUnavailable
-		return err != nil || !isScaling(r.State) && !w.restoring, err
+		return err != nil || !render.IsScaling(r.State) && !w.restoring, err
 	}
 	w.opened = now.Opened
 	for _, p := range model.Parts {
@@ -149,16 +149,6 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 			now.Generation, p, model.Brief(part.Reason))
 	}
 	return false, nil
-}
-
-// isScaling reports whether services of a database with roles have yet to be added or removed.
-func isScaling(s model.State) bool {
-	if s.Topology == nil || s.Accepted == nil {
-		return false
-	}
-	return slices.ContainsFunc(s.Topology.Roles, func(role model.RoleTraits) bool {
-		return len(s.Topology.OfRole(role.Name)) != s.Accepted.Document.Database.Roles[role.Name].Count
-	}) || slices.ContainsFunc(s.Topology.Services, func(p model.Placement) bool { return p.Stage != model.StageActive })
 }
 
 // checkNotRejected returns an error if the newest desired state was rejected.
