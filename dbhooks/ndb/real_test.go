@@ -314,6 +314,8 @@ func TestRealNewGroup(t *testing.T) {
 	_, err := c.db().Exec("CREATE TABLE ferryman_demo.`odd``name.ü` (a INT PRIMARY KEY, b BLOB) ENGINE=NDB")
 	must(t, err)
 
+	c.exec("CREATE TABLE ferryman_demo.sized (a INT PRIMARY KEY, b BLOB) MAX_ROWS=1000 ENGINE=NDB",
+		"CREATE TABLE ferryman_demo.split (a INT PRIMARY KEY) ENGINE=NDB PARTITION BY KEY() PARTITIONS 2")
 	c.createDiskTables()
 
 	c.step("the running nodes learn of the new ones")
@@ -350,6 +352,25 @@ func TestRealNewGroup(t *testing.T) {
 		t.Errorf("notes: %q", notes)
 	}
 	c.failToReorganize()
+
+	c.step("tables with a fixed number of partitions are named, with remedies that work")
+	notes = c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes
+	if len(notes) != 2 || !strings.Contains(notes[0], "`sized`; rebuild") || !strings.Contains(notes[1], "`split`; spread") {
+		t.Fatalf("notes: %q", notes)
+	}
+	warnsOfMaxRows := func() bool {
+		c.nodes[sqlID].Engine.(*sqlNode).maxRows.checked = time.Time{}
+		c.tendSQLNodes()
+		return slices.Contains(c.status(sqlID).Warnings, notes[0])
+	}
+	if !warnsOfMaxRows() {
+		t.Errorf("no warning: %q", c.status(sqlID).Warnings)
+	}
+	c.exec("ALTER TABLE ferryman_demo.sized MAX_ROWS=0, ALGORITHM=COPY",
+		"ALTER TABLE ferryman_demo.split ADD PARTITION PARTITIONS 2")
+	if warnsOfMaxRows() {
+		t.Error("the warning outlasts the remedy")
+	}
 	if notes := c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes; len(notes) != 0 {
 		t.Errorf("a repeated redistribution: %q", notes)
 	}

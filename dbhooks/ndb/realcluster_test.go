@@ -50,12 +50,16 @@ type realNode struct {
 // newRealCluster starts a cluster with the given node IDs, which also determine the roles.
 func newRealCluster(t *testing.T, ids ...int) *realCluster {
 	c := newEmptyCluster(t)
+	c.bootstrap(ids...)
+	return c
+}
+
+func (c *realCluster) bootstrap(ids ...int) {
 	c.place(model.StageActive, ids...)
 	c.startAll(RoleManagement)
 	c.startAll(RoleData)
 	c.startAll(RoleSQL)
 	c.change(func() { c.topology.Created = true })
-	return c
 }
 
 func newEmptyCluster(t *testing.T) *realCluster {

@@ -2,6 +2,7 @@ package ndb
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -18,7 +20,9 @@ import (
 const otherSQLID = sqlID + 1
 
 func TestRealTriggers(t *testing.T) {
-	c := newRealCluster(t, 49, 1, 2, sqlID, otherSQLID)
+	c := newEmptyCluster(t)
+	c.parameters["sql/performance_schema"] = "ON" // it names the sessions that use a table
+	c.bootstrap(49, 1, 2, sqlID, otherSQLID)
 	const create = "CREATE TABLE shop.`ördërs` (id INT PRIMARY KEY, trail VARCHAR(9) NOT NULL DEFAULT '') ENGINE=NDB"
 	c.exec("CREATE DATABASE shop", create, "CREATE TABLE shop.audit (id INT PRIMARY KEY) ENGINE=NDB")
 	for _, id := range []int{sqlID, otherSQLID} {
@@ -155,9 +159,11 @@ func (c *realCluster) reorganizeUnderWrites() {
 		c.session(client, "LOCK TABLES shop.`ördërs` WRITE", "UNLOCK TABLES") // a hold must give way to this
 		return nil
 	}))
-	for range 5 {
+	for range 3 {
 		c.untilUnblocked(func() error { return node.reorganize(t.Context(), c.db(), orders, 0) })
 	}
+	t.Logf("the longest insert took %s", time.Duration(longest.Swap(0)))
+	c.reorganizeBesideTransactions(client, orders)
 	stop()
 	workers.Wait()
 	t.Logf("%d rows; the longest insert took %s", rows.Load(), time.Duration(longest.Load()))
@@ -168,4 +174,54 @@ func (c *realCluster) reorganizeUnderWrites() {
 	c.watchTriggers()
 	c.expectWarning(otherSQLID, "")
 	must(t, sqlobjects.DropHoldTable(t.Context(), c.db()))
+	for range rows.Load() / 1000 { // a copying ALTER TABLE needs an operation record for each row
+		c.exec("DELETE FROM " + orders.name.String() + " LIMIT 1000")
+	}
+}
+
+// reorganizeBesideTransactions has a client of the other SQL node leave transactions open.
+func (c *realCluster) reorganizeBesideTransactions(client *sql.DB, orders table) {
+	t, node := c.t, c.nodes[sqlID].Engine.(*sqlNode)
+	read := func(name sqlobjects.Name) *sql.Tx {
+		reader, err := client.BeginTx(t.Context(), nil)
+		must(t, err)
+		_, err = sqlrow.Query(t.Context(), reader, "SELECT id FROM "+name.String()+" LIMIT 1")
+		must(t, err)
+		return reader
+	}
+
+	c.step("a table is not reorganized while a transaction uses it, with or without triggers")
+	c.exec("CREATE TABLE shop.plain (id INT PRIMARY KEY) ENGINE=NDB")
+	for _, name := range []sqlobjects.Name{orders.name, {Schema: "shop", Table: "plain"}} {
+		reader := read(name)
+		var session string
+		must(t, reader.QueryRow("SELECT CONNECTION_ID()").Scan(&session))
+		err := node.withTriggersHeld(t.Context(), c.db(), name, func() error { return errors.New("it was") })
+		if !isBlocked(err) || !strings.Contains(err.Error(), "SQL node 58, an open transaction (session "+session+")") {
+			t.Errorf("%s: %v", name, err)
+		}
+		must(t, reader.Commit())
+	}
+
+	c.step("a transaction that begins during the statement takes only its own node out of service")
+	const timeout = "SELECT @@ndb_schema_dist_lock_wait_timeout"
+	c.untilUnblocked(func() error {
+		return node.withTriggersHeld(t.Context(), c.db(), orders.name, func() error {
+			reader := read(orders.name)
+			defer reader.Rollback()
+			if got := c.session(client, timeout); got != "5" {
+				t.Errorf("the reorganizing node would keep the table locked for %s more seconds", got)
+			}
+			c.exec("ALTER TABLE "+orders.name.String()+" ALGORITHM=INPLACE, REORGANIZE PARTITION",
+				"INSERT INTO "+orders.name.String()+" (id) VALUES (-1)")
+			in := c.awaitStatus(otherSQLID, func(in model.Instance) bool { return !in.Writable })
+			if !in.Healthy || !strings.Contains(in.Reason, "open transaction (session") || !c.status(sqlID).Writable {
+				t.Errorf("the node with the transaction: %+v", in)
+			}
+			return nil
+		})
+	})
+	c.awaitStatus(otherSQLID, func(in model.Instance) bool {
+		return in.Writable && in.Reason == "" && c.session(client, timeout) == "30"
+	})
 }

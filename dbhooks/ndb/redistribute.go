@@ -18,17 +18,18 @@ import (
 	"ferryman/model"
 )
 
-// unevenTables lists the tables that have no partition in some node group. A table with an explicit
-// number of partitions stays as its owner defined it. ndbinfo mislabels its names as latin1.
+// unevenTables lists the tables that have no partition in some node group. ndbinfo
+// mislabels its names as latin1.
 const unevenTables = `
-SELECT i.table_schema, i.table_name, t.table_id, t.fully_replicated
+SELECT i.table_schema, i.table_name, t.table_id, t.fully_replicated, t.max_rows,
+	t.partition_balance = 'SPECIFIC' AS fixed
 FROM ndbinfo.dictionary_tables t
 JOIN information_schema.tables i ON i.engine = 'ndbcluster'
 	AND BINARY i.table_schema = BINARY t.database_name AND BINARY i.table_name = BINARY t.table_name
 JOIN ndbinfo.table_fragments f ON f.table_id = t.table_id
 JOIN ndbinfo.membership m ON m.node_id = f.current_primary
-WHERE t.database_name <> 'mysql' AND t.partition_balance <> 'SPECIFIC'
-GROUP BY 1, 2, 3, 4
+WHERE t.database_name <> 'mysql'
+GROUP BY 1, 2, 3, 4, 5, 6
 HAVING COUNT(DISTINCT m.group_id) < ?
 ORDER BY i.table_schema, i.table_name`
 
@@ -37,6 +38,10 @@ type table struct {
 	name            sqlobjects.Name
 	id              int
 	fullyReplicated bool
+	// fixed is set if the table's owner has chosen the number of its partitions, directly or with
+	// MAX_ROWS. REORGANIZE PARTITION does not change that. Nor is setting MAX_ROWS again in place
+	// safe: that fails on a table with a BLOB column, and overrides an explicit number.
+	fixed, hasMaxRows bool
 }
 
 // attemptFile records a REORGANIZE, from before it begins until it is known to have done no harm.
@@ -58,21 +63,22 @@ func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err er
 	var done []sqlobjects.Name
 	defer func() {
 		if len(done) > 0 {
-			result.Notes = []string{fmt.Sprintf("reorganized the partitions of %d table(s), beginning with %s",
-				len(done), done[0])}
+			result.Notes = slices.Insert(result.Notes, 0, fmt.Sprintf("reorganized the partitions of %d table(s), "+
+				"beginning with %s", len(done), done[0]))
 		}
 	}()
 	for {
-		tables, err := s.listTables(ctx, db)
+		uneven, err := s.listTables(ctx, db)
+		tables := slices.DeleteFunc(slices.Clone(uneven), func(t table) bool { return t.fixed })
 		switch {
 		case err != nil:
 			return result, blocked(err.Error())
 		case len(tables) == 0:
 			_ = sqlobjects.DropHoldTable(ctx, db) // the next redistribution can use it again
+			result.Notes = slices.Concat(maxRowsWarnings(uneven), partitionNotes(uneven))
 			return result, nil
 		case len(done) > 0 && done[len(done)-1] == tables[0].name:
-			return result, fmt.Errorf("REORGANIZE PARTITION has not spread table %s over all node groups; "+
-				"if it has MAX_ROWS, raise that with ALTER TABLE", tables[0].name)
+			return result, fmt.Errorf("REORGANIZE PARTITION has not spread table %s over all node groups", tables[0].name)
 		}
 		if err := s.checkLastAttempt(tables); err != nil {
 			return result, err
@@ -131,7 +137,7 @@ func (s *sqlNode) steadyGroups(ctx context.Context) (int, error) {
 }
 
 // listTables returns the tables that some node group has no part of, once they may be reorganized.
-func (s *sqlNode) listTables(ctx context.Context, db *sql.DB) (tables []table, err error) {
+func (s *sqlNode) listTables(ctx context.Context, db *sql.DB) ([]table, error) {
 	groups, err := s.steadyGroups(ctx)
 	if err == nil {
 		err = s.checkSchemaChanges(ctx) // mysqld goes on with the statement of an interrupted attempt
@@ -139,13 +145,18 @@ func (s *sqlNode) listTables(ctx context.Context, db *sql.DB) (tables []table, e
 	if err != nil {
 		return nil, err
 	}
+	return findUnevenTables(ctx, db, groups)
+}
+
+func findUnevenTables(ctx context.Context, db *sql.DB, groups int) (tables []table, err error) {
 	rows, err := sqlrow.Query(ctx, db, unevenTables, groups)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the tables to reorganize: %w", err)
 	}
 	for _, r := range rows {
 		name := sqlobjects.Name{Schema: r["table_schema"], Table: r["table_name"]}
-		tables = append(tables, table{name, r.Number("table_id"), r.Number("fully_replicated") == 1})
+		tables = append(tables, table{name, r.Number("table_id"), r.Number("fully_replicated") == 1,
+			r.Number("fixed") == 1, r["max_rows"] != "0"})
 	}
 	return tables, nil
 }

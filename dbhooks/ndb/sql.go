@@ -48,6 +48,7 @@ type sqlNode struct {
 
 	discovery     discovery
 	diskData      diskDataWatch
+	maxRows       maxRowsWatch
 	epochs        epochWatch
 	sharing       sharing
 	triggers      triggerWatch
@@ -163,14 +164,18 @@ func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 		!describeAccess(ctx, db, &in, status["Threads_connected"]) {
 		return in, nil
 	}
-	if in.Writable = !in.Drained && !v.incomplete; in.CommitsStalled {
+	tableLocked := isRenewed(s.path(lockedFile))
+	if in.Writable = !in.Drained && !v.incomplete && !tableLocked; in.CommitsStalled {
 		return in, nil
 	}
 	in.Healthy, in.Detail.Node.State = true, "CONNECTED"
 	if v.incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
+	} else if tableLocked {
+		in.Reason = "the health check fails, because " + cmp.Or(s.hold.waiting.Load(), "a table is locked")
 	}
-	in.Warnings = slices.Concat(in.Warnings, s.copyWarnings(), s.triggers.warnings.Load(), s.hold.warnings(), s.sharing.warnings())
+	in.Warnings = slices.Concat(in.Warnings, s.copyWarnings(), s.triggers.warnings.Load(), s.hold.warnings(), s.sharing.warnings(),
+		s.maxRows.warnings.Load())
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
@@ -223,6 +228,9 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 		_ = removeIfExists(s.path(fullSpaceAcceptedFile)) // the next check tries again
 	}
 	s.findMiscountedTable(ctx, db)
+	if v, err := s.placedSnapshot(); err == nil && s.arbitrator.Load() != nil { // ndbinfo answers
+		s.maxRows.check(ctx, db, v.topology)
+	}
 	s.forgetRepairedAttempt(ctx, db)
 	s.shareObjects(ctx, db)
 	return err

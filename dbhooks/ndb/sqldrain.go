@@ -24,8 +24,11 @@ const (
 	drainLife = 30 * time.Second
 )
 
-func (s *sqlNode) isDrained() bool {
-	file, err := os.Stat(s.path(drainedFile))
+func (s *sqlNode) isDrained() bool { return isRenewed(s.path(drainedFile)) }
+
+// isRenewed reports whether a file exists and has not expired.
+func isRenewed(path string) bool {
+	file, err := os.Stat(path)
 	return err == nil && time.Since(file.ModTime()).Abs() < drainLife
 }
 

@@ -120,11 +120,12 @@ func (s *sqlNode) watchTriggers(ctx context.Context, db *sql.DB, v snapshot) err
 		}
 	}
 	defer func() { w.describe(s.hold.locked.Load()) }()
+	wasHeld := s.hold.locked.Load()
 	now, err := s.observeTriggers(ctx, db, v)
 	if err != nil || now.Dropping || len(w.record.Lost) == 0 || time.Now().Before(w.restoreAt) {
 		return err
 	}
-	if s.hold.locked.Load() { // the hold is restoring them
+	if wasHeld || s.hold.locked.Load() { // the hold is restoring them, or has just done so
 		return nil
 	}
 	before := w.record

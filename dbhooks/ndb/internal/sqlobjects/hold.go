@@ -23,15 +23,23 @@ import (
 //
 // Step 3 is repeated for as long as NDB's schema lock is taken. CREATE TRIGGER needs that lock, and
 // its owner may need the table, as does every client that has met the table's old version.
+//
+// mysqld gives up in step 4 if a client's transaction keeps the table open. The next session that
+// opens the table must then replace it, and loses its place in the queue by that. The former holder
+// does it, so that the spare session stays ahead of the clients.
 type hold struct {
 	db            *sql.DB
 	name          Name
 	holder, spare *sql.Conn
 	locked        *atomic.Bool
+	overtaken     bool // clients may have passed the spare session
 }
 
-// waitsForTable is a state in the process list.
-const waitsForTable = "Waiting for table metadata lock"
+const (
+	waitsForTable = "Waiting for table metadata lock" // a state in the process list
+	systemUser    = "system user"                     // runs the other SQL nodes' schema changes
+	waitForever   = "SET lock_wait_timeout = 31536000"
+)
 
 // holdPoll is how often a hold looks for a queue at its table.
 const holdPoll = 200 * time.Millisecond
@@ -41,7 +49,7 @@ const holdPoll = 200 * time.Millisecond
 func Hold(ctx context.Context, db *sql.DB, name Name, needed func() bool, locked *atomic.Bool) error {
 	return withSession(ctx, db, func(holder *sql.Conn) error {
 		return withSession(ctx, db, func(spare *sql.Conn) (err error) {
-			h := hold{db, name, holder, spare, locked}
+			h := hold{db: db, name: name, holder: holder, spare: spare, locked: locked}
 			for again := true; again && err == nil; {
 				again, err = h.round(ctx, needed)
 			}
@@ -52,7 +60,7 @@ func Hold(ctx context.Context, db *sql.DB, name Name, needed func() bool, locked
 
 // round holds the table until that is no longer needed, or another session has had its turn.
 func (h *hold) round(ctx context.Context, needed func() bool) (again bool, err error) {
-	err = execAll(ctx, h.holder, plainSession, "SET lock_wait_timeout = 31536000", "START TRANSACTION",
+	err = execAll(ctx, h.holder, plainSession, waitForever, "START TRANSACTION",
 		"SELECT 1 FROM "+h.name.String()+" LIMIT 0")
 	if err != nil {
 		return false, err
@@ -76,7 +84,7 @@ func (h *hold) isWanted(ctx context.Context) (bool, error) {
 	if waiting != nil {
 		waiting, err = sqlrow.FindStatement(ctx, h.spare, func(s sqlrow.Session) bool {
 			text := strings.ToUpper(s.Statement)
-			return s.State == waitsForTable && (s.User == "system user" || strings.Contains(text, "DROP") ||
+			return s.State == waitsForTable && (s.User == systemUser || strings.Contains(text, "DROP") ||
 				strings.Contains(text, strings.ToUpper(h.name.Table)))
 		})
 	}
@@ -97,8 +105,10 @@ func (h *hold) restore(ctx context.Context, before Triggers) error {
 	if err != nil || !wasAltered || len(after.TriggersOn(h.name)) > 0 {
 		return err
 	}
-	for {
-		if err := createTriggers(ctx, h.db, h.holder, before.TriggersOn(h.name)); !errors.Is(err, ErrSchemaLocked) {
+	for triggers := before.TriggersOn(h.name); len(triggers) > 0; {
+		if err := createTriggers(ctx, h.db, h.holder, triggers); err == nil && h.overtaken {
+			return errors.New("clients could write for a moment before they were created again")
+		} else if !errors.Is(err, ErrSchemaLocked) {
 			return err
 		}
 		wait.Sleep(ctx, statePoll)
@@ -106,19 +116,61 @@ func (h *hold) restore(ctx context.Context, before Triggers) error {
 			return err
 		}
 	}
+	return nil
 }
 
 // giveWay passes the table to the spare session, after any session that wants an exclusive lock.
 func (h *hold) giveWay(ctx context.Context) error {
-	// mysqld gives up its own request after 30 seconds by default.
+	reloads := countReloads(ctx, h.spare)
 	lock, err := begin(ctx, h.spare, func() error {
-		return execAll(ctx, h.spare, plainSession, "SET lock_wait_timeout = 30", "LOCK TABLES "+h.name.String()+" WRITE")
+		return execAll(ctx, h.spare, plainSession, waitForever, "LOCK TABLES "+h.name.String()+" WRITE")
 	})
 	if err != nil {
 		return err
 	}
 	_, err = lock.awaitState(ctx, h.db, waitsForTable)
-	err = errors.Join(err, execAll(ctx, h.holder, "ROLLBACK", "UNLOCK TABLES"), <-lock.result)
+	err = errors.Join(err, execAll(ctx, h.holder, "ROLLBACK", "UNLOCK TABLES"), h.await(ctx, lock))
+	h.overtaken = h.overtaken || countReloads(ctx, h.spare) != reloads
 	h.holder, h.spare = h.spare, h.holder
 	return err
+}
+
+// await returns the result of the spare session's LOCK TABLES. It gives up after 30 seconds, unless
+// the table is outdated, in which case clients cannot use it anyway.
+func (h *hold) await(ctx context.Context, lock statement) error {
+	for began := time.Now(); !lock.hasEnded() && time.Since(began) < 30*time.Second && wait.Sleep(ctx, statePoll); {
+		if time.Since(began) < time.Second {
+			continue
+		}
+		if own, err := sqlrow.FindSession(ctx, h.db, func(s sqlrow.Session) bool {
+			return s.State == waitsForTable && s.User == systemUser
+		}); own == nil && err == nil {
+			h.reload(ctx, lock)
+		}
+	}
+	lock.cancelIfStuck(ctx, h.db, waitsForTable)
+	return <-lock.result
+}
+
+// reload has mysqld replace the table if it is outdated, and waits for that or for the end of lock.
+// SHOW CREATE TABLE opens a table without queueing for it.
+func (h *hold) reload(ctx context.Context, lock statement) {
+	show, err := begin(ctx, h.holder, func() error { return execAll(ctx, h.holder, "SHOW CREATE TABLE "+h.name.String()) })
+	if err != nil {
+		return
+	}
+	for wait.Sleep(ctx, 5*statePoll) && !show.hasEnded() && !lock.hasEnded() {
+	}
+	if !show.hasEnded() || ctx.Err() != nil {
+		show.cancel(ctx, h.db)
+	}
+	<-show.result
+}
+
+// countReloads returns how many outdated tables a session has replaced, or -1 if that is unknown.
+func countReloads(ctx context.Context, conn *sql.Conn) (n int) {
+	if conn.QueryRowContext(ctx, "SHOW SESSION STATUS LIKE 'Handler_discover'").Scan(new(string), &n) != nil {
+		return -1
+	}
+	return n
 }

@@ -9,8 +9,9 @@ import (
 )
 
 // holdTableName is the NDB table through which an SQL node asks the others for a hold. The request
-// has the node ID 0, and each node confirms it with a row of its own. The table exists only during
-// a redistribution.
+// has the node ID 0, and each node answers with a row of its own. A refusal has the negated token,
+// which older agents ignore, and its reason as the name. The table exists only during a
+// redistribution.
 const (
 	holdTableName = "ferryman_trigger_holds"
 	holdTable     = "mysql." + holdTableName
@@ -45,26 +46,35 @@ func ConfirmHold(ctx context.Context, db *sql.DB, nodeID int, r HoldRequest) err
 	return withSession(ctx, db, func(conn *sql.Conn) error { return storeHold(ctx, conn, nodeID, r) })
 }
 
+// RefuseHold records what keeps a node from serving a request.
+func RefuseHold(ctx context.Context, db *sql.DB, nodeID int, r HoldRequest, obstacle string) error {
+	return ConfirmHold(ctx, db, nodeID, HoldRequest{Token: -r.Token, Name: Name{Table: obstacle}})
+}
+
 func storeHold(ctx context.Context, conn *sql.Conn, nodeID int, r HoldRequest) error {
 	_, err := conn.ExecContext(ctx, "REPLACE INTO "+holdTable+" VALUES (?, ?, ?, ?, ?)",
 		nodeID, r.Token, r.Requester, []byte(r.Name.Schema), []byte(r.Name.Table))
 	return err
 }
 
-// ReadHolds returns the current request and the nodes that have confirmed the given token.
-func ReadHolds(ctx context.Context, db *sql.DB, token int) (r HoldRequest, confirmed []int, err error) {
+// ReadHolds returns the current request, and the answers to the given token by node ID: the
+// obstacle, or "" for a confirmation.
+func ReadHolds(ctx context.Context, db *sql.DB, token int) (r HoldRequest, answers map[int]string, err error) {
 	if found, err := isKnown(ctx, db, "mysql", holdTableName); !found {
 		return r, nil, err
 	}
 	rows, err := sqlrow.Query(ctx, db, "SELECT * FROM "+holdTable)
+	answers = map[int]string{}
 	for _, row := range rows {
 		if id := row.Number("node_id"); id == 0 {
 			r = HoldRequest{row.Number("token"), row.Number("requester"), Name{row["db"], row["name"]}}
 		} else if row.Number("token") == token {
-			confirmed = append(confirmed, id)
+			answers[id] = ""
+		} else if row.Number("token") == -token {
+			answers[id] = row["name"]
 		}
 	}
-	return r, confirmed, err
+	return r, answers, err
 }
 
 // DropHoldTable removes the table of the requests, if it exists.

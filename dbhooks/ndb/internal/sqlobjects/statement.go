@@ -30,9 +30,11 @@ func begin(ctx context.Context, conn *sql.Conn, run func() error) (statement, er
 	return s, nil
 }
 
+func (s statement) hasEnded() bool { return len(s.result) > 0 }
+
 // awaitState reports whether the statement has reached a state of the process list before its end.
 func (s statement) awaitState(ctx context.Context, db *sql.DB, state string) (reached bool, err error) {
-	for !reached && err == nil && len(s.result) == 0 && wait.Sleep(ctx, statePoll) {
+	for !reached && err == nil && !s.hasEnded() && wait.Sleep(ctx, statePoll) {
 		reached, err = s.isIn(ctx, db, state)
 	}
 	return reached, err
@@ -44,17 +46,22 @@ func (s statement) isIn(ctx context.Context, db *sql.DB, state string) (bool, er
 }
 
 // cancelIfStuck waits for the statement's end, unless it stays in a state for a second or cannot be
-// watched. It then cancels it, which closing its connection would not do.
+// watched. It then cancels it.
 func (s statement) cancelIfStuck(ctx context.Context, db *sql.DB, state string) (cancelled bool) {
-	for moved := time.Now(); len(s.result) == 0 || ctx.Err() != nil; wait.Sleep(ctx, statePoll) {
+	for moved := time.Now(); !s.hasEnded() || ctx.Err() != nil; wait.Sleep(ctx, statePoll) {
 		if waiting, err := s.isIn(ctx, db, state); err == nil && !waiting {
 			moved = time.Now()
 		} else if time.Since(moved) > time.Second || ctx.Err() != nil {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-			defer cancel()
-			_, _ = db.ExecContext(ctx, fmt.Sprint("KILL QUERY ", s.session)) // it may have ended
+			s.cancel(ctx, db)
 			return true
 		}
 	}
 	return false
+}
+
+// cancel interrupts the statement, which closing its connection would not do.
+func (s statement) cancel(ctx context.Context, db *sql.DB) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
+	_, _ = db.ExecContext(ctx, fmt.Sprint("KILL QUERY ", s.session)) // it may have ended
 }
