@@ -47,7 +47,7 @@ type launch struct {
 	// Without lists the data nodes that an operator has allowed a data node to start without.
 	Without []int `json:"without,omitempty"`
 	// OOMKills is the kernel's count of out-of-memory kills when the process was started.
-	OOMKills *int `json:"proc.OOMKills,omitempty"`
+	OOMKills *int `json:"oomKills,omitempty"`
 	// CertificateExpiry belongs to the certificate that the process loaded. It never reloads it.
 	CertificateExpiry time.Time `json:"certificateExpiry,omitzero"`
 }
