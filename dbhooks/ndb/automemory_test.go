@@ -6,35 +6,15 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/datanode"
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
 type params = map[string]string
-
-func TestAutomaticMemory(t *testing.T) {
-	t.Parallel()
-	const gib = 1 << 30
-	for _, tc := range []struct {
-		params      configini.Params
-		total, used model.Bytes
-		container   bool
-		want        string
-	}{
-		{total: 8 * gib},
-		{total: 3 * gib, want: "this host has 3"},
-		{total: 3 * gib, container: true},
-		{params: params{"TotalMemoryConfig": "2560M"}, total: 3 * gib},
-		{params: params{"TotalMemoryConfig": "1G"}, total: 8 * gib, want: "TotalMemoryConfig is 1"},
-		{params: params{"TotalMemoryConfig": "9G"}, total: 8 * gib, want: "lower TotalMemoryConfig"},
-		{params: params{"TotalMemoryConfig": "4G"}, total: 8 * gib, used: 3 * gib, want: "TotalMemoryConfig is 4"},
-		{params: params{"TotalMemoryConfig": "4G", "DataMemory": "3G"}, total: 8 * gib, want: "needs at least"},
-		{params: params{"DataMemory": "6G"}, total: 8 * gib, want: "needs at least"},
-		{params: params{"DataMemory": "4G", "SharedGlobalMemory": "0"}, total: 8 * gib},
-	} {
-		expectError(t, parseAutomaticMemory(tc.params, tc.container).check(tc.total, tc.used), tc.want)
-	}
-}
 
 // dataParameters returns the desired state's form of the data nodes' parameters.
 func dataParameters(own params) params {
@@ -67,24 +47,24 @@ func TestRonDBHostChecks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newFakeCluster(t, productRonDB, 1)
+			c := newFakeCluster(t, product.RonDB, 1)
 			d := c.engine.(*dataNode)
-			d.hostMemory = func(int) (_, _ model.Bytes) { return 16 << 30, 1 << 30 }
+			d.memory.HostMemory = func(int) (_, _ model.Bytes) { return 16 << 30, 1 << 30 }
 			if tc.neighbor != 0 {
 				c.edit(tc.neighbor, func(p *model.Placement) { p.Address = "127.0.0.1:1" })
 			}
-			var l launch
+			var l local.Launch
 			if c.running = tc.before != nil; c.running {
-				l = launch{ID: 1, settings: settings{Parameters: dataParameters(tc.before)}}
+				l = local.Launch{ID: 1, Settings: local.Settings{Parameters: dataParameters(tc.before)}}
 			}
-			must(t, c.writeRecord(launchFile, l))
+			must(t, c.WriteRecord(workdir.LaunchFile, l))
 			c.create("release/bin/ndb_config", fakeNDBConfig)
-			args := model.Args{Home: c.path("release"), Parameters: dataParameters(tc.next)}
-			v, err := c.snapshot()
+			args := model.Args{Home: c.Path("release"), Parameters: dataParameters(tc.next)}
+			v, err := c.Snapshot()
 			must(t, err)
-			if expectError(t, d.checkHost(t.Context(), v, args.Home, args.Parameters), tc.want); tc.want == "" {
-				must(t, c.writeRecord(settingsFile, settings{Parameters: args.Parameters}))
-				expectError(t, blocked(c.status().Warnings...), tc.warning)
+			if expectError(t, d.host.Check(t.Context(), v, args.Home, args.Parameters), tc.want); tc.want == "" {
+				must(t, c.WriteRecord(workdir.SettingsFile, local.Settings{Parameters: args.Parameters}))
+				expectError(t, local.Blocked(c.status().Warnings...), tc.warning)
 			}
 		})
 	}
@@ -92,13 +72,13 @@ func TestRonDBHostChecks(t *testing.T) {
 
 func TestRedoLogMustFitTheDisk(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productRonDB, 1)
+	c := newFakeCluster(t, product.RonDB, 1)
 	d := c.engine.(*dataNode)
 	c.create("release/bin/ndb_config", fakeNDBConfig)
 	configure := func(files string) error {
-		must(t, c.writeRecord(launchFile, launch{}))
+		must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{}))
 		_, err := d.Do(t.Context(), model.OpConfigure, model.Args{
-			Home:       c.path("release"),
+			Home:       c.Path("release"),
 			Parameters: params{"data/AutomaticMemoryConfig": "0", "data/NoOfFragmentLogFiles": files},
 		})
 		return err
@@ -110,10 +90,10 @@ func TestRedoLogMustFitTheDisk(t *testing.T) {
 	expectError(t, configure("99999"), "the redo log will grow")
 
 	c.running = true
-	for _, size := range []model.Bytes{0, 2 * diskOf(c.cfg.Dir).Size} {
+	for _, size := range []model.Bytes{0, 2 * fsutil.DiskOf(c.Cfg.Dir).Size} {
 		c.create("ndb_1_fs/D8/DBLQH/S0.FragLog", "")
-		must(t, os.Truncate(c.path("ndb_1_fs/D8/DBLQH/S0.FragLog"), int64(size)))
-		d.seen.Store(measurements{memory: d.seen.Load().memory})
+		must(t, os.Truncate(c.Path("ndb_1_fs/D8/DBLQH/S0.FragLog"), int64(size)))
+		d.Seen.Store(datanode.Measurements{Memory: d.Seen.Load().Memory})
 		must(t, d.Tend(t.Context()))
 		if warnings := strings.Join(c.status().Warnings, ""); strings.Contains(warnings, "sparse") != (size > 0) {
 			t.Errorf("with a sparse file of %s: %q", size.Human(), warnings)
@@ -123,13 +103,13 @@ func TestRedoLogMustFitTheDisk(t *testing.T) {
 
 func TestSmallerRedoLogReusesTheOldLogsSpace(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productRonDB, 1)
+	c := newFakeCluster(t, product.RonDB, 1)
 	c.create("release/bin/ndb_config", fakeNDBConfig)
 	c.create(sysfile, "")
 	const files = 1024 // of 1 GiB, in 4 parts
-	must(t, os.Truncate(c.path(sysfile), 4*files<<30))
-	v, err := c.snapshot()
+	must(t, os.Truncate(c.Path(sysfile), 4*files<<30))
+	v, err := c.Snapshot()
 	must(t, err)
-	v.launch.Parameters = params{"data/NoOfFragmentLogFiles": fmt.Sprint(files)}
-	must(t, c.engine.(*dataNode).checkRoomForCopy(t.Context(), v, c.path("release"), params{"FragmentLogFileSize": "1M"}))
+	v.Launch.Parameters = params{"data/NoOfFragmentLogFiles": fmt.Sprint(files)}
+	must(t, c.engine.(*dataNode).space.CheckRoomForCopy(t.Context(), v, c.Path("release"), params{"FragmentLogFileSize": "1M"}))
 }

@@ -4,6 +4,9 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
 )
 
 func TestCheckTLS(t *testing.T) {
@@ -23,69 +26,69 @@ func TestCheckTLS(t *testing.T) {
 		"certificate is not loaded yet":                {id: 57, next: data, file: "ndb-api-cert", started: -time.Hour, want: "restartGeneration"},
 		"TLS is already required":                      {id: 1, stored: data, next: data},
 		"another search path":                          {id: 57, next: params{"data/RequireTls": "1", "sql/ndb_tls_search_path": "/x"}},
-		"agent has no CA file":                         {id: 1, next: management, file: "ndb-node-cert", want: keyTLSCA},
+		"agent has no CA file":                         {id: 1, next: management, file: "ndb-node-cert", want: option.KeyTLSCA},
 		"agent has a CA file, node has no certificate": {id: 49, next: management, ca: "ca", want: "the management node has no"},
 		"only one role is affected":                    {id: 57, next: params{"data/RequireCertificate": "true"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newFakeCluster(t, productNDB, tt.id)
-			t.Setenv("HOME", c.cfg.Dir)
+			c := newFakeCluster(t, product.NDB, tt.id)
+			t.Setenv("HOME", c.Cfg.Dir)
 			if tt.file != "" {
 				c.create("ndb-tls/"+tt.file, "")
 				c.create("ndb-tls/ndb-node-private-key", "")
 			}
-			v, err := c.snapshot()
+			v, err := c.Snapshot()
 			must(t, err)
-			c.cfg.Extra[keyTLSCA], v.stored.Parameters, v.launch.At = tt.ca, tt.stored, time.Now().Add(tt.started)
-			expectError(t, c.checkTLS(v, tt.next), tt.want)
+			c.Cfg.Extra[option.KeyTLSCA], v.Stored.Parameters, v.Launch.At = tt.ca, tt.stored, time.Now().Add(tt.started)
+			expectError(t, c.Certs.CheckTLS(v, tt.next), tt.want)
 		})
 	}
 }
 
 func TestRenewedCertificateCountsOnlyAfterARestart(t *testing.T) {
-	c := newFakeCluster(t, productNDB, 1)
-	t.Setenv("HOME", c.cfg.Dir)
-	v, err := c.snapshot()
+	c := newFakeCluster(t, product.NDB, 1)
+	t.Setenv("HOME", c.Cfg.Dir)
+	v, err := c.Snapshot()
 	must(t, err)
-	if got := c.tlsStatus(v); got == nil || !got.Unverified || !got.Ends.IsZero() {
+	if got := c.Certs.Status(v); got == nil || !got.Unverified || !got.Ends.IsZero() {
 		t.Errorf("without certificates: got %+v", got)
 	}
 	old := time.Now().Add(-time.Minute).Truncate(time.Second)
 	renewed, required := old.AddDate(1, 0, 0), params{"data/RequireTls": "true"}
 	expect := func(want time.Time, blocker string) {
 		t.Helper()
-		if got := c.tlsStatus(v); got == nil || !got.Ends.Equal(want) {
+		if got := c.Certs.Status(v); got == nil || !got.Ends.Equal(want) {
 			t.Errorf("got %+v, want %v", got, want)
 		}
-		expectError(t, c.checkCertificate(required), blocker)
-		must(t, c.checkCertificate(nil))
+		expectError(t, c.Certs.Check(required), blocker)
+		must(t, c.Certs.Check(nil))
 	}
-	writeCertificates(t, c.path("ndb-tls"), old)
-	v.launch = c.newLaunch(t.Context(), v)
+	writeCertificates(t, c.Path("ndb-tls"), old)
+	v.Launch = c.NewLaunch(t.Context(), v)
 	expect(old, "expired on")
 
-	must(t, os.Rename(c.path("ndb-tls"), c.path("retired")))
-	writeCertificates(t, c.path("ndb-tls"), renewed)
+	must(t, os.Rename(c.Path("ndb-tls"), c.Path("retired")))
+	writeCertificates(t, c.Path("ndb-tls"), renewed)
 	expect(old, "")
-	v.launch = c.newLaunch(t.Context(), v)
+	v.Launch = c.NewLaunch(t.Context(), v)
 	expect(renewed, "")
 
-	c.cfg.Extra[keyTLSCert] = c.path("retired/ndb-api-cert")
+	c.Cfg.Extra[option.KeyTLSCert] = c.Path("retired/ndb-api-cert")
 	expect(old, "")
 }
 
 func TestNodeWithoutItsKeyCouldNotStartAgain(t *testing.T) {
-	c := newFakeCluster(t, productNDB, 1)
-	t.Setenv("HOME", c.cfg.Dir)
-	writeCertificates(t, c.path("ndb-tls"), time.Now().AddDate(1, 0, 0))
+	c := newFakeCluster(t, product.NDB, 1)
+	t.Setenv("HOME", c.Cfg.Dir)
+	writeCertificates(t, c.Path("ndb-tls"), time.Now().AddDate(1, 0, 0))
 	for _, tt := range []struct{ from, to, want string }{
 		{"ndb-data-node-private-key", "ndb-node-private-key", ""},
 		{"ndb-node-private-key", "elsewhere", "no such file"},
 		{"ndb-api-private-key", "ndb-data-node-private-key", "does not belong to"},
 		{"elsewhere", "ndb-data-node-private-key", ""},
 	} {
-		must(t, os.Rename(c.path("ndb-tls/"+tt.from), c.path("ndb-tls/"+tt.to)))
-		expectError(t, c.checkCertificate(params{"data/RequireTls": "true"}), tt.want)
-		must(t, c.checkCertificate(nil))
+		must(t, os.Rename(c.Path("ndb-tls/"+tt.from), c.Path("ndb-tls/"+tt.to)))
+		expectError(t, c.Certs.Check(params{"data/RequireTls": "true"}), tt.want)
+		must(t, c.Certs.Check(nil))
 	}
 }

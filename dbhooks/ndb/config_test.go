@@ -13,9 +13,16 @@ import (
 	"strings"
 	"testing"
 
+	"ferryman/dbhooks/ndb/internal/cluster"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/mgmconfig"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/rest"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
@@ -43,9 +50,9 @@ func TestCheckParameter(t *testing.T) {
 
 func TestGeneratedConfig(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 49)
+	c := newFakeCluster(t, product.NDB, 49)
 	c.edit(1, func(p *model.Placement) { p.Since = 5 })
-	config, err := c.generate(&c.topology, map[string]string{"sql/BatchSize": "9", "sql/max_connections": "9"})
+	config, err := newManagementNode(c.Service).Generate(&c.topology, map[string]string{"sql/BatchSize": "9", "sql/max_connections": "9"})
 	must(t, err)
 	if api := config.Defaults[configini.API]; len(api) != 1 || api["BatchSize"] != "9" {
 		t.Errorf("[mysqld default]: %v", api)
@@ -67,15 +74,15 @@ func TestGeneratedConfig(t *testing.T) {
 
 func TestAdoptedSettingsAreKept(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 49)
+	c := newFakeCluster(t, product.NDB, 49)
 	text := "[ndbd default]\nDataDir=/srv/ndb\n[tcp default]\nSendBufferMemory=4M\n" +
 		"[ndb_mgmd]\nNodeId=49\nHostName=127.0.0.1\n[api]\nNodeId=100\nHostName=127.0.0.1\n"
 	for id := 1; id <= 4; id++ {
 		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=127.0.0.%[1]d\nHeartbeatOrder=%[1]d\nLockPagesInMainMemory=1\n", id)
 	}
-	c.create(adoptedFile, text)
+	c.create(mgmconfig.AdoptedFile, text)
 	c.edit(2, func(p *model.Placement) { p.Address = "192.0.2.7:11860" })
-	config, err := c.generate(&c.topology, nil)
+	config, err := newManagementNode(c.Service).Generate(&c.topology, nil)
 	must(t, err)
 	for id, want := range map[int]string{
 		1:   "map[DataDir:/srv/ndb HeartbeatOrder:1 LockPagesInMainMemory:1 NodeGroup:0]",
@@ -94,7 +101,7 @@ func TestAdoptedSettingsAreKept(t *testing.T) {
 // This test is not parallel: a process that another test forks would keep the closed listener open
 // until its exec, and connections would be reset instead of refused.
 func TestManagementRefusalCountsAsAlive(t *testing.T) {
-	c := newFakeCluster(t, productNDB, 49)
+	c := newFakeCluster(t, product.NDB, 49)
 	c.server.Reply("get status", "Authorization failed\nError: Requires TLS\n\n")
 	if in := c.status(); !in.Running || in.Version == "" || !strings.Contains(in.Unobservable, "TLS") {
 		t.Errorf("refused: %+v", in)
@@ -110,47 +117,27 @@ func TestManagementOverTLS(t *testing.T) {
 	issuer := httptest.NewTLSServer(nil) // for its certificate
 	defer issuer.Close()
 	for name, want := range map[string]string{"": "", "example.com": "", "other.test": "not trusted"} {
-		c := newFakeCluster(t, productNDB, 1)
+		c := newFakeCluster(t, product.NDB, 1)
 		c.server.Update(func(s *fake.State) { s.TLS = &tls.Config{Certificates: issuer.TLS.Certificates} })
 		c.create("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issuer.Certificate().Raw})))
-		c.cfg.Extra[keyTLSCA], c.cfg.Extra[keyTLSServerName] = c.path("ca.pem"), name
-		client, err := c.patientClient(c.server.Addr())
+		c.Cfg.Extra[option.KeyTLSCA], c.Cfg.Extra[option.KeyTLSServerName] = c.Path("ca.pem"), name
+		client, err := c.Cluster.PatientClient(c.server.Addr())
 		must(t, err)
 		_, err = client.Status(t.Context())
-		if expectError(t, err, want); err != nil && !isRefusal(err) {
+		if expectError(t, err, want); err != nil && !cluster.IsRefusal(err) {
 			t.Errorf("%v does not count as a sign of life", err)
-		}
-	}
-}
-
-func TestAdoptionKeepsEveryParameter(t *testing.T) {
-	t.Parallel()
-	original, err := configini.Parse([]byte("[ndbd default]\nNoOfReplicas=1\nDataMemory=8G\nFileSystemPath=/a\n" +
-		"Arbitration=Disabled\n[ndb_mgmd]\nHostName=n1\n[ndbd]\nHostName=n2\n[api]\n"))
-	must(t, err)
-	for _, tt := range []struct {
-		desired configini.Params
-		want    string
-	}{
-		{configini.Params{"datamemory": "8192M", "FileSystemPath": "/a"}, ""},
-		{configini.Params{"FileSystemPath": "/a"}, "DataMemory=8G"},
-		{configini.Params{"DataMemory": "8G", "FileSystemPath": "/b"}, "FileSystemPath=/a"},
-	} {
-		want := &configini.Config{Defaults: map[configini.Kind]configini.Params{configini.Data: tt.desired}}
-		if got := droppedParameter(original, want); !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("%v: got %q, want %q", tt.desired, got, tt.want)
 		}
 	}
 }
 
 func TestLastSQLNodeKeepsRunning(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 57)
+	c := newFakeCluster(t, product.NDB, 57)
 	check := func(want string) {
 		t.Helper()
-		v, err := c.snapshot()
+		v, err := c.Snapshot()
 		must(t, err)
-		expectError(t, blocked(c.clientBlockers(t.Context(), v)...), want)
+		expectError(t, local.Blocked(c.ClientBlockers(t.Context(), v)...), want)
 	}
 	check("")
 	c.setState(58, mgm.NoContact)
@@ -164,13 +151,13 @@ func TestLastSQLNodeKeepsRunning(t *testing.T) {
 func TestAdoptedSQLNodeKeepsItsAddresses(t *testing.T) {
 	t.Parallel()
 	for _, adopted := range []bool{false, true} {
-		c := newFakeCluster(t, productNDB, 57)
-		c.running, c.cfg.Extra[keyConfigFile] = false, "/etc/my.cnf"
+		c := newFakeCluster(t, product.NDB, 57)
+		c.running, c.Cfg.Extra[option.KeyConfigFile] = false, "/etc/my.cnf"
 		c.create(map[bool]string{false: "data/mysql.ibd", true: "mysql.ibd"}[adopted], "")
 		command, err := c.engine.Command(t.Context(), c.release("9.7.2", "mysqld"))
 		must(t, err)
-		options, _ := os.ReadFile(c.path(optionFile))
-		binds := slices.Contains(command.Exec, "--bind-address="+hostOf(c.cfg.Address))
+		options, _ := os.ReadFile(c.Path(workdir.OptionFile))
+		binds := slices.Contains(command.Exec, "--bind-address="+cluster.HostOf(c.Cfg.Address))
 		if binds == adopted || strings.Contains(string(options), "mysqlx=OFF") == adopted {
 			t.Errorf("adopted is %t: %q with the options\n%s", adopted, command.Exec, options)
 		}
@@ -179,17 +166,17 @@ func TestAdoptedSQLNodeKeepsItsAddresses(t *testing.T) {
 
 func TestNewManagementNodeNeedsTheAdoptedConfig(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 50)
+	c := newFakeCluster(t, product.NDB, 50)
 	c.running, c.topology.Adopted = false, true
 	c.publish()
-	v, err := c.snapshot()
+	v, err := c.Snapshot()
 	must(t, err)
-	expectError(t, c.engine.(*managementNode).checkCanJoin(v), "set config_file")
+	expectError(t, c.engine.(*managementNode).CheckCanJoin(v), "set config_file")
 }
 
 func TestRedistributionWaitsForSQLNodes(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 57)
+	c := newFakeCluster(t, product.NDB, 57)
 	c.setState(58, mgm.NoContact)
 	_, err := c.engine.Do(t.Context(), model.OpRedistribute, model.Args{})
 	expectError(t, err, "SQL node 58 is not connected")
@@ -197,7 +184,7 @@ func TestRedistributionWaitsForSQLNodes(t *testing.T) {
 
 func TestRESTServer(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productRonDB, 185)
+	c := newFakeCluster(t, product.RonDB, 185)
 	type reply struct {
 		code                  int
 		body                  string
@@ -212,7 +199,7 @@ func TestRESTServer(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	c.cfg.Address = server.Listener.Addr().String()
+	c.Cfg.Address = server.Listener.Addr().String()
 	for _, r := range []reply{
 		{200, "1", true, false}, {200, "0", false, false}, {503, "", false, false},
 		{401, "", false, true}, {200, "<html>", false, true},
@@ -220,7 +207,7 @@ func TestRESTServer(t *testing.T) {
 		replies <- r
 		in := c.status()
 		if !in.Running || in.Healthy != r.healthy || (in.Unobservable != "") != r.unobservable ||
-			!slices.Contains(in.Warnings, authenticationWarning) {
+			!slices.Contains(in.Warnings, rest.AuthenticationWarning) {
 			t.Errorf("health %+v: %+v", r, in)
 		}
 	}
@@ -233,7 +220,7 @@ func TestRESTServer(t *testing.T) {
 	if err != nil || !result.RestartNeeded {
 		t.Fatalf("configure: %+v, %v", result, err)
 	}
-	c.running, c.cfg.Listen = false, "localhost:4406"
+	c.running, c.Cfg.Listen = false, "localhost:4406"
 	_, err = c.engine.Command(t.Context(), c.release("22.10.1", "rdrs", "ndb_mgmd"))
 	expectError(t, err, "needs RonDB 24.10")
 	command, err := c.engine.Command(t.Context(), c.release("24.10.1", "rdrs2", "ndb_mgmd"))
@@ -264,16 +251,16 @@ func TestRESTServer(t *testing.T) {
 
 func TestServedConfigForbidsPartitionedStarts(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 49)
-	c.create(adoptedFile, "[ndb_mgmd]\nNodeId=49\nHostName=127.0.0.1\n[ndbd]\nNodeId=2\nHostName=127.0.0.2\n"+
+	c := newFakeCluster(t, product.NDB, 49)
+	c.create(mgmconfig.AdoptedFile, "[ndb_mgmd]\nNodeId=49\nHostName=127.0.0.1\n[ndbd]\nNodeId=2\nHostName=127.0.0.2\n"+
 		"[ndbd]\nNodeId=1\nHostName=127.0.0.1\nstartpartitionedtimeout=5\n")
-	v, err := c.snapshot()
+	v, err := c.Snapshot()
 	must(t, err)
-	v.stored.Parameters = map[string]string{"data/StartPartitionedTimeout": "60000"}
-	config, _, err := c.engine.(*managementNode).desiredConfig(v)
+	v.Stored.Parameters = map[string]string{"data/StartPartitionedTimeout": "60000"}
+	config, _, err := c.engine.(*managementNode).DesiredConfig(v)
 	must(t, err)
 	for _, n := range config.OfKind(configini.Data) {
-		if got := config.Number(n, partitionedTimeout, 0); got != 0 {
+		if got := config.Number(n, mgmconfig.PartitionedTimeout, 0); got != 0 {
 			t.Errorf("node %d starts partitioned after %d ms", n.ID, got)
 		}
 	}
@@ -282,13 +269,13 @@ func TestServedConfigForbidsPartitionedStarts(t *testing.T) {
 func TestNoServiceIsStoppedOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	for free, want := range map[model.Bytes]string{0: "is full", 16 << 20: ""} {
-		management, sql := newFakeCluster(t, productNDB, 49), newFakeCluster(t, productNDB, 57)
+		management, sql := newFakeCluster(t, product.NDB, 49), newFakeCluster(t, product.NDB, 57)
 		disk := func(dir string) *model.Disk { return &model.Disk{Path: dir, Size: 1 << 30, Free: free} }
-		management.disk, sql.disk = disk, disk
-		management.create(configFile, "")
-		expectError(t, blocked(management.status().Blockers...), want)
-		v, err := sql.snapshot()
+		management.Disk, sql.Disk = disk, disk
+		management.create(mgmconfig.ConfigFile, "")
+		expectError(t, local.Blocked(management.status().Blockers...), want)
+		v, err := sql.Snapshot()
 		must(t, err)
-		expectError(t, blocked(sql.clientBlockers(t.Context(), v)...), want)
+		expectError(t, local.Blocked(sql.ClientBlockers(t.Context(), v)...), want)
 	}
 }

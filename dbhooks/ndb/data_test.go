@@ -12,11 +12,24 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/datamonitor"
+	"ferryman/dbhooks/ndb/internal/datanode"
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/serverlog"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
+
+const sysfile = "ndb_1_fs/D1/DBDIH/P0.sysfile"
+
+const fakeNDBConfig = `#!/bin/sh
+echo '<configvariables><section name="NDBD"><param name="FragmentLogFileSize" initial="true"/></section></configvariables>'`
 
 func TestStopChecksTheCluster(t *testing.T) {
 	replace := func(table, old, new string) func(*fakeCluster) {
@@ -59,8 +72,8 @@ func TestStopChecksTheCluster(t *testing.T) {
 		},
 		"peer stops during the checks": {func(c *fakeCluster) {
 			d := c.engine.(*dataNode)
-			read := d.readTables
-			d.readTables = func(ctx context.Context, v snapshot, names ...string) ([][]row, error) {
+			read := d.ReadTables
+			d.ReadTables = func(ctx context.Context, v local.Snapshot, names ...string) ([][]ndbinfo.Row, error) {
 				c.setState(2, mgm.ShuttingDown)
 				return read(ctx, v, names...)
 			}
@@ -74,7 +87,7 @@ func TestStopChecksTheCluster(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newFakeCluster(t, productNDB, 1)
+			c := newFakeCluster(t, product.NDB, 1)
 			tc.prepare(c)
 			err := c.engine.(dbhooks.Stopper).Stop(t.Context())
 			expectError(t, err, tc.want)
@@ -95,14 +108,14 @@ func replaceManagementNode(transporter string) func(*fakeCluster) {
 		c.topology.Services = append(c.topology.Services, p)
 		c.publish()
 		both := []string{c.server.Addr(), replacement.Addr()}
-		c.clients[strings.Join(both, ",")] = &mgm.Client{Addrs: both, Timeout: time.Minute}
+		c.Cluster.Cached[strings.Join(both, ",")] = &mgm.Client{Addrs: both, Timeout: time.Minute}
 		c.tables["transporters"] += transporter + "\n"
 	}
 }
 
 func TestReplacedManagementNodeDoesNotBlockItsStop(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 49)
+	c := newFakeCluster(t, product.NDB, 49)
 	c.setState(1, mgm.Starting)
 	if in := c.status(); len(in.Blockers) == 0 {
 		t.Fatalf("the current management node has no blockers: %+v", in)
@@ -116,19 +129,19 @@ func TestReplacedManagementNodeDoesNotBlockItsStop(t *testing.T) {
 
 func TestStopRefusesNodeIDThatMovedToAnotherHost(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	c.server.Update(func(s *fake.State) { s.Hostnames[1] = "192.0.2.7" })
 	d := c.engine.(*dataNode)
-	v, err := d.snapshot()
+	v, err := d.Snapshot()
 	must(t, err)
-	if _, _, err := d.contact(t.Context(), v, 1); !errors.Is(err, errMoved) {
+	if _, _, err := d.Contact(t.Context(), v, 1); !errors.Is(err, datanode.ErrMoved) {
 		t.Errorf("got %v, want errMoved", err)
 	}
 }
 
 func TestDataStatus(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	if in := c.status(); !in.Healthy || in.Group != "0" || len(in.Blockers) > 0 || !in.Membership.Current(1) {
 		t.Errorf("started: %+v", in)
 	}
@@ -155,22 +168,22 @@ func TestUnreachablePeerDataNodeIsReported(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer listener.Close()
-	v := snapshot{self: placement(1, "n2:11860"), topology: &model.Topology{
+	v := local.Snapshot{Self: placement(1, "n2:11860"), Topology: &model.Topology{
 		Services: []model.Placement{placement(2, listener.Addr().String())},
 	}}
 	status := mgm.Status{Nodes: []mgm.Node{
 		{ID: 1, Type: mgm.Data, State: mgm.Starting, StartPhase: 1}, {ID: 2, Type: mgm.Data, State: mgm.Started},
 	}}
-	var check pathCheck
+	var check datamonitor.PathCheck
 	began := time.Now()
 	after := func(d time.Duration) string {
-		check.probe(t.Context(), v, began.Add(d))
-		return strings.Join(check.observe(status, 1, began.Add(d)), "")
+		check.Probe(t.Context(), v, began.Add(d))
+		return strings.Join(check.Observe(status, 1, began.Add(d)), "")
 	}
 	if got := after(0) + after(time.Minute); got != "" {
 		t.Errorf("an open path: %s", got)
 	}
-	v.topology.Services[0].Address = "127.0.0.1:0" // nothing can listen there
+	v.Topology.Services[0].Address = "127.0.0.1:0" // nothing can listen there
 	if got := after(time.Minute); !strings.Contains(got, "n2 cannot connect to data node 2 at 127.0.0.1:0") {
 		t.Errorf("a closed path: %q", got)
 	}
@@ -190,44 +203,42 @@ func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 		c.publish()
 	}
 	for i, tc := range []struct {
-		product product
+		product product.Product
 		id      int
 		change  func(*fakeCluster)
 		want    model.ConfigAction
 	}{
-		{productNDB, 1, move(2), model.NeedsRestart},
-		{productNDB, 57, move(2), model.NeedsRestart},
-		{productNDB, 1, move(57), ""},
-		{productNDB, 1, add, model.NeedsRestart},
-		{productNDB, 57, add, ""},
-		{productRonDB, 1, move(2), model.NeedsRestart}, // to another port
-		{productRonDB, 1, func(c *fakeCluster) {
+		{product.NDB, 1, move(2), model.NeedsRestart},
+		{product.NDB, 57, move(2), model.NeedsRestart},
+		{product.NDB, 1, move(57), ""},
+		{product.NDB, 1, add, model.NeedsRestart},
+		{product.NDB, 57, add, ""},
+		{product.RonDB, 1, move(2), model.NeedsRestart}, // to another port
+		{product.RonDB, 1, func(c *fakeCluster) {
 			c.edit(2, func(p *model.Placement) { p.Address = "192.0.2.7:11860" })
 		}, ""},
-		{productRonDB, 1, move(49), model.NeedsRestart},
+		{product.RonDB, 1, move(49), model.NeedsRestart},
 	} {
 		c := newFakeCluster(t, tc.product, tc.id)
 		tc.change(c)
-		v, err := c.snapshot()
+		v, err := c.Snapshot()
 		must(t, err)
-		if m := c.membership(v); m.Needs != tc.want {
+		if m := c.Membership(v); m.Needs != tc.want {
 			t.Errorf("case %d: %+v, want %q", i, m, tc.want)
 		}
 	}
 }
 
-const sysfile = "ndb_1_fs/D1/DBDIH/P0.sysfile"
-
 func TestAdoptedNodeKeepsItsFiles(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	c.create(sysfile, "data")
-	stored := settings{
+	stored := local.Settings{
 		Parameters: map[string]string{"data/FragmentLogFileSize": "4M"},
 		Initial:    map[string]string{"fragmentlogfilesize": "4M"},
 	}
-	must(t, c.writeRecord(settingsFile, stored))
-	must(t, c.writeRecord(launchFile, launch{ID: 1})) // adopted without parameters
+	must(t, c.WriteRecord(workdir.SettingsFile, stored))
+	must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{ID: 1})) // adopted without parameters
 	result, err := c.engine.Do(t.Context(), model.OpConfigure, model.Args{Parameters: stored.Parameters})
 	must(t, err)
 	c.running = false
@@ -238,7 +249,7 @@ func TestAdoptedNodeKeepsItsFiles(t *testing.T) {
 
 func TestEmptyDataNodeStartsOnlyIfAPeerHasTheData(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	c.running = false
 	home := c.release("9.7.2", "ndbmtd")
 	start := func(want string) {
@@ -254,7 +265,7 @@ func TestEmptyDataNodeStartsOnlyIfAPeerHasTheData(t *testing.T) {
 	c.create(sysfile, "")
 	start("")
 
-	must(t, os.RemoveAll(c.path("ndb_1_fs")))
+	must(t, os.RemoveAll(c.Path("ndb_1_fs")))
 	c.setState(2, mgm.Starting) // with data that may be older than those that are missing
 	start("ferryman partial-start")
 	c.setState(2, mgm.Started)
@@ -274,21 +285,6 @@ func TestEmptyDataNodeStartsOnlyIfAPeerHasTheData(t *testing.T) {
 	}
 }
 
-func TestCPUUseCountsAsStartProgress(t *testing.T) {
-	t.Parallel()
-	var m startMeter
-	var now time.Time
-	for i, tt := range []struct {
-		pid       int
-		cpu, want time.Duration
-	}{{1, 0, 0}, {1, 9, 10}, {1, 10, 10}, {1, 20, 20}, {2, 30, 0}} {
-		now = now.Add(10 * time.Second)
-		if got := m.observe(tt.pid, tt.cpu*time.Second, now); got != tt.want*time.Second {
-			t.Errorf("sample %d: busy for %s, want %ds", i, got, tt.want)
-		}
-	}
-}
-
 func errorLog(entries ...string) string {
 	const header = "Current byte-offset of file-pointer is: %-8d\n\n"
 	return fmt.Sprintf(header, len(fmt.Sprintf(header, 0))+len(entries[0])) + strings.Join(entries, "")
@@ -301,8 +297,8 @@ func errorEntry(code int, status string) string {
 func TestArbitrationFailuresAreExplained(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[int]string{2305: "arbitrator", 2307: "writes that this partition accepted are lost"} {
-		f := parseErrorLog(errorLog(errorEntry(code, "Temporary error, restart node")))
-		if !strings.Contains(f.String(), want) || f.blamesFiles() {
+		f := serverlog.ParseErrorLog(errorLog(errorEntry(code, "Temporary error, restart node")))
+		if !strings.Contains(f.String(), want) || f.BlamesFiles() {
 			t.Errorf("error %d: got %q, want %q and a plain restart", code, f, want)
 		}
 	}
@@ -312,7 +308,7 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 	t.Parallel()
 	damaged := errorEntry(2815, "Ndbd file system error, restart node initial")
 	temporary := errorEntry(2308, "Temporary error, restart node")
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	c.running = false
 	c.create(sysfile, "data")
 	for _, tc := range []struct {
@@ -326,7 +322,7 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 		{errorLog(damaged, temporary), -time.Hour, true},
 	} {
 		c.create("ndb_1_error.log", tc.log)
-		must(t, os.Chtimes(c.path("ndb_1_error.log"), time.Time{}, time.Now().Add(-tc.age)))
+		must(t, os.Chtimes(c.Path("ndb_1_error.log"), time.Time{}, time.Now().Add(-tc.age)))
 		if in := c.status(); in.Diverged != tc.want {
 			t.Errorf("%+v after\n%s", in, tc.log)
 		}
@@ -344,22 +340,19 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 	}
 }
 
-const fakeNDBConfig = `#!/bin/sh
-echo '<configvariables><section name="NDBD"><param name="FragmentLogFileSize" initial="true"/></section></configvariables>'`
-
 func TestInitialRestartNeedsDiskSpaceForACopy(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
 	c.create("release/bin/ndb_config", fakeNDBConfig)
 	c.create(sysfile, "")
-	must(t, os.Truncate(c.path(sysfile), int64(diskOf(c.cfg.Dir).Size+1<<30))) // sparse, with the redo log
+	must(t, os.Truncate(c.Path(sysfile), int64(fsutil.DiskOf(c.Cfg.Dir).Size+1<<30))) // sparse, with the redo log
 	for name, want := range map[string]string{"data/DataMemory": "", "data/FragmentLogFileSize": "need an initial restart"} {
 		result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{
 			Version: "9.7.2", Home: home, Parameters: map[string]string{name: "8M"},
 		})
 		must(t, err)
-		expectError(t, blocked(result.Blockers...), want)
+		expectError(t, local.Blocked(result.Blockers...), want)
 	}
 }
 
@@ -375,10 +368,10 @@ func TestPreflight(t *testing.T) {
 		{"9.7.3", "9.7.3", "900000G", "", "this host has"},
 		{"9.7.3", "9.7.3", "1M", foreign, "built for S390"},
 	} {
-		c := newFakeCluster(t, productNDB, 1)
+		c := newFakeCluster(t, product.NDB, 1)
 		home := c.release(tc.contained, "ndbmtd", "ndbinfo_select_all")
 		c.create("release/bin/ndb_config", fakeNDBConfig)
-		c.engine.(*dataNode).seen.Store(measurements{memory: mgm.Memory{DataUsed: 512 << 10}})
+		c.engine.(*dataNode).Seen.Store(datanode.Measurements{Memory: mgm.Memory{DataUsed: 512 << 10}})
 		if tc.program != "" {
 			c.create("release/bin/ndbmtd", tc.program)
 		}
@@ -386,7 +379,7 @@ func TestPreflight(t *testing.T) {
 			Version: tc.listed, Home: home, Parameters: map[string]string{"data/DataMemory": tc.memory},
 		})
 		must(t, err)
-		expectError(t, blocked(result.Blockers...), tc.want)
+		expectError(t, local.Blocked(result.Blockers...), tc.want)
 	}
 }
 
@@ -405,8 +398,8 @@ func TestDataNodesOfDifferentGroupsMayRestartTogether(t *testing.T) {
 		"this node is not in the wave":                 {[]int{2, 3}, 3, mgm.NoContact, true},
 		"same group's node has stopped":                {[]int{1, 2}, 2, mgm.NoContact, true},
 	} {
-		c := newFakeCluster(t, productNDB, 1)
-		must(t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: 1, Wave: tt.wave}))
+		c := newFakeCluster(t, product.NDB, 1)
+		must(t, dbhooks.WriteClusterInfo(c.Cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: 1, Wave: tt.wave}))
 		c.setState(tt.other, tt.state)
 		if got := c.status().Blockers; len(got) > 0 != tt.blocked {
 			t.Errorf("%s: got the blockers %q", name, got)

@@ -3,60 +3,18 @@ package ndb
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"strings"
 	"testing"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/host/mounts"
+	"ferryman/dbhooks/ndb/internal/datamonitor"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/sandbox"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
-
-func TestDirectoriesAreJudgedByTheUnitsSandbox(t *testing.T) {
-	t.Parallel()
-	const packaged = "ProtectHome=yes\nProtectSystem=full\nPrivateTmp=yes\n"
-	for _, tc := range []struct{ settings, dir, want string }{
-		{packaged, "/home/mysql/backups", "hidden from unit db by ProtectHome"},
-		{packaged, "/var/tmp/backups", "cannot be checked"},
-		{packaged, "/homeless", "does not exist"},
-		{"ProtectHome=no", "/home/missing/backups", "cannot be checked"},
-		{"InaccessiblePaths=-/other /srv", "/srv/dd", "by InaccessiblePaths"},
-		{"BindPaths=/data:/missing:rbind", "/missing", "cannot be checked"},
-	} {
-		expectError(t, parseSandbox("db", tc.settings, "").check(tc.dir, 0), tc.want)
-	}
-	for _, tc := range []struct{ settings, dir, want string }{
-		{packaged, "/usr/local/dd", "ProtectSystem"},
-		{packaged, "/mnt/dd", ""},
-		{packaged + `ReadWritePaths=-/var/lib/ndb "-/usr/local/a b"`, "/usr/local/a b/dd", ""},
-		{"ProtectSystem=strict\nStateDirectory=ndb", "/var/lib/ndb/dd", ""},
-		{"ProtectSystem=strict\nReadWritePaths=/mnt/d", "/mnt/dd", "ProtectSystem"},
-		{"ReadWritePaths=/mnt\nReadOnlyPaths=/mnt/dd/", "/mnt/dd", "ReadOnlyPaths"},
-	} {
-		if got := parseSandbox("db", tc.settings, "").readOnlyBy(tc.dir); got != tc.want {
-			t.Errorf("%+v: got %q", tc, got)
-		}
-	}
-	const mountinfo = "1 0 8:1 / / ro,relatime - ext4 /dev/a rw\n2 1 8:2 / /mnt/a rw - ext4 /dev/b rw\n" +
-		"3 1 8:3 / /mnt/b rw - ext4 /dev/c ro,errors=remount-ro\n"
-	for dir, want := range map[string]bool{"/mnt": true, "/mnt/a/dd": false, "/mnt/b": true} {
-		if mounts.Covering(mounts.Parse(mountinfo), dir).ReadOnly != want {
-			t.Errorf("%s: want read-only to be %t", dir, want)
-		}
-	}
-}
-
-func TestDirectoryOfAnotherUser(t *testing.T) {
-	t.Parallel()
-	want := "not writable for the database's user"
-	if os.Geteuid() == 0 {
-		want = ""
-	}
-	dir := t.TempDir()
-	must(t, os.Chmod(dir, 0o500))
-	expectError(t, sandbox{}.check(dir, 0), want)
-}
 
 func TestSpareIsChecked(t *testing.T) {
 	t.Parallel()
@@ -84,24 +42,24 @@ func TestSpareIsChecked(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newFakeCluster(t, productNDB, 1)
+			c := newFakeCluster(t, product.NDB, 1)
 			d := c.engine.(*dataNode)
 			c.id, c.running, c.topology.Created = 0, false, !tc.new
 			if c.publish(); tc.address != "" {
-				c.cfg.Address = tc.address
+				c.Cfg.Address = tc.address
 			}
-			d.hostMemory = func(int) (_, _ model.Bytes) { return 3 << 30, 3 << 30 }
-			d.listFiles = func(context.Context, snapshot, string) ([]string, error) {
+			d.memory.HostMemory = func(int) (_, _ model.Bytes) { return 3 << 30, 3 << 30 }
+			d.dirs.ListFiles = func(context.Context, local.Snapshot, string) ([]string, error) {
 				if tc.unlisted {
 					return nil, errors.New("no answer")
 				}
-				return []string{strings.Replace(tc.file, "DIR", c.cfg.Dir, 1)}, nil
+				return []string{strings.Replace(tc.file, "DIR", c.Cfg.Dir, 1)}, nil
 			}
 			c.create("plain", "")
 			result, err := d.Do(t.Context(), model.OpPreflight,
 				model.Args{Home: c.release("9.7.2", "ndbmtd"), Parameters: dataParameters(tc.parameters)})
 			expectError(t, err, tc.doubt)
-			expectError(t, blocked(result.Blockers...), tc.refusal)
+			expectError(t, local.Blocked(result.Blockers...), tc.refusal)
 		})
 	}
 }
@@ -119,25 +77,14 @@ func TestStopWithUnusableDirectory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newFakeCluster(t, productNDB, 1)
-			c.engine.(*dataNode).sandbox = func(context.Context, string) (sandbox, error) { return sandbox{unit: "db"}, nil }
-			used := settings{Parameters: params{"data/BackupDataDir": tc.dir}}
-			must(t, c.writeRecord(settingsFile, used))
-			must(t, c.writeRecord(launchFile, launch{ID: 1, settings: used}))
-			must(t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: 1, Leaving: tc.leaving}))
+			c := newFakeCluster(t, product.NDB, 1)
+			c.engine.(*dataNode).dirs.Sandbox = func(context.Context, string) (sandbox.View, error) { return sandbox.View{Unit: "db"}, nil }
+			used := local.Settings{Parameters: params{"data/BackupDataDir": tc.dir}}
+			must(t, c.WriteRecord(workdir.SettingsFile, used))
+			must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{ID: 1, Settings: used}))
+			must(t, dbhooks.WriteClusterInfo(c.Cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: 1, Leaving: tc.leaving}))
 			expectError(t, c.engine.(dbhooks.Stopper).Stop(t.Context()), tc.want)
 		})
-	}
-}
-
-func TestOutputWithoutObjectsListsNoFiles(t *testing.T) {
-	t.Parallel()
-	const objects = "2\t'SystemTable'\t'Online'\t'Yes'\t'sys'\t'def'\t'SYSTAB_0'\n" +
-		"14\t'Undofile'\t'Online'\t'-'\t''\t''\t'undo'\n23\t'Datafile'\t'Online'\t'-'\t''\t''\t'/it's here'\n"
-	for out, want := range map[string]string{objects: "[/it's here undo] true", "Cluster nodes not ready\n": "[] false"} {
-		if got := fmt.Sprintln(parseFiles(out)); got != want+"\n" {
-			t.Errorf("got %s, want %s", got, want)
-		}
 	}
 }
 
@@ -160,29 +107,14 @@ func TestLockHolderIsNamed(t *testing.T) {
 		{2, "258998528", "8403456", ""},      // a client's scan
 		{2, "\t1\t2349\t2", "\t1\t0\t2", ""}, // a cycle
 	} {
-		c := newFakeCluster(t, productNDB, tc.id)
-		v, err := c.snapshot()
+		c := newFakeCluster(t, product.NDB, tc.id)
+		v, err := c.Snapshot()
 		must(t, err)
-		status, err := c.clusterStatus(t.Context(), v.managementAddrs(), tc.id)
+		status, err := c.Cluster.Status(t.Context(), v.ManagementAddrs(), tc.id)
 		must(t, err)
-		got := describeLockHolder(v, status, parseTables(strings.Replace(operations, tc.old, tc.new, 1))[0])
+		got := datamonitor.DescribeLockHolder(v, status, ndbinfo.ParseTables(strings.Replace(operations, tc.old, tc.new, 1))[0])
 		if !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%+v: got %q", tc, got)
 		}
 	}
-}
-
-func TestDiskDataWarnings(t *testing.T) {
-	t.Parallel()
-	for _, tc := range []struct {
-		free, total string
-		warns       bool
-	}{{"0", "1", true}, {"1", "1", false}, {"1", "8", true}, {"10", "100", true}, {"11", "100", false}, {"", "", false}} {
-		if got := tablespaceWarnings([]row{{"name": "ts", "free": tc.free, "total": tc.total}}); (got != nil) != tc.warns {
-			t.Errorf("%+v: got %q", tc, got)
-		}
-	}
-	logs := []row{{"node_id": "1", "total": "100", "used": "49"}, {"node_id": "2", "total": "100", "used": "70"}, {"total": "0"}}
-	expectError(t, blocked(undoWarnings(logs[:1])...), "")
-	expectError(t, blocked(undoWarnings(logs)...), "data node 2 is 70% used")
 }

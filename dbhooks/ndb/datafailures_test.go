@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
 
@@ -18,10 +21,10 @@ func (c *fakeCluster) failStart(home string, code int, status string) model.Inst
 	for range 2 {
 		_, err := c.engine.Command(c.t.Context(), home)
 		must(c.t, err)
-		must(c.t, removeIfExists(c.path("ndb_1_error.log")))
+		must(c.t, fsutil.RemoveIfExists(c.Path("ndb_1_error.log")))
 	}
 	c.create("ndb_1_error.log", errorLog(errorEntry(code, status)))
-	must(c.t, os.Chtimes(c.path("ndb_1_error.log"), time.Time{}, time.Now().Add(time.Hour)))
+	must(c.t, os.Chtimes(c.Path("ndb_1_error.log"), time.Time{}, time.Now().Add(time.Hour)))
 	return c.status()
 }
 
@@ -37,7 +40,7 @@ func TestRepeatedStartFailureIsHandledByErrorType(t *testing.T) {
 		{2350, permanent, "no restart will help", false},
 		{2341, temporary, "failed 3 times in a row: NDB error 2341", true},
 	} {
-		c := newFakeCluster(t, productNDB, 1)
+		c := newFakeCluster(t, product.NDB, 1)
 		home := c.release("9.7.2", "ndbmtd")
 		c.create(sysfile, "data")
 		for _, code := range []int{tc.code, 2315, tc.code, tc.code} {
@@ -80,7 +83,7 @@ func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
 		{states: [4]mgm.State{waits, away, away, away}, want: "no member of node group 1"},
 		{states: [4]mgm.State{away, waits, waits, away}, want: "has not reached"},
 	} {
-		c := newFakeCluster(t, productNDB, 1)
+		c := newFakeCluster(t, product.NDB, 1)
 		for i, state := range tc.states {
 			c.setState(i+1, state)
 		}
@@ -98,7 +101,7 @@ func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
 		if isPartial() != (tc.want == "") {
 			t.Errorf("%+v: the wrong kind of start follows", tc)
 		}
-		must(t, c.writeRecord(consentFile, consent{Absent: []int{2, 4}, At: time.Now().Add(-time.Hour)}))
+		must(t, c.WriteRecord(local.ConsentFile, local.Consent{Absent: []int{2, 4}, At: time.Now().Add(-time.Hour)}))
 		if isPartial() {
 			t.Error("an old consent was used")
 		}
@@ -107,7 +110,7 @@ func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
 
 func TestRestartedNodeStillNamesItsDamagedFiles(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	home := c.release("9.7.2", "ndbmtd")
 	c.create(sysfile, "data")
 	c.failStart(home, 2815, "Ndbd file system error, restart node initial")

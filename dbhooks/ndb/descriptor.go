@@ -7,123 +7,72 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/binaries"
 	"ferryman/dbhooks/ndb/internal/configini"
-	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/rest"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 
 // The roles, in the order in which they start and are upgraded.
 const (
-	RoleManagement = "management"
-	RoleData       = "data"
-	RoleSQL        = "sql"
-	RoleREST       = "rest"
-)
-
-// The node IDs of SQL nodes and their connection pools.
-const firstSQLID, lastSQLID = 57, 184
-
-// Keys of dbhooks.Config.Extra.
-const (
-	keyTier          = "tier"
-	keyUnit          = "unit"
-	keyConfigFile    = "config_file"
-	keyConnect       = "connect"
-	keyTLSCA         = "tls_ca_file"
-	keyTLSCert       = "tls_cert_file"
-	keyTLSKey        = "tls_key_file"
-	keyTLSServerName = "tls_server_name"
-)
-
-// product is NDB or RonDB.
-type product struct {
-	name, title string
-	rondb       bool
-}
-
-var (
-	productNDB   = product{name: "ndb", title: "NDB Cluster"}
-	productRonDB = product{name: "rondb", title: "RonDB", rondb: true}
+	RoleManagement = product.RoleManagement
+	RoleData       = product.RoleData
+	RoleSQL        = product.RoleSQL
+	RoleREST       = product.RoleREST
 )
 
 // Descriptor describes the engine for MySQL NDB Cluster to the agent.
-func Descriptor() engine.Descriptor { return productNDB.descriptor() }
+func Descriptor() engine.Descriptor { return describe(product.NDB) }
 
 // RonDBDescriptor describes the engine for RonDB to the agent.
-func RonDBDescriptor() engine.Descriptor { return productRonDB.descriptor() }
+func RonDBDescriptor() engine.Descriptor { return describe(product.RonDB) }
 
-func (p product) descriptor() engine.Descriptor {
+func describe(p product.Product) engine.Descriptor {
 	return engine.Descriptor{
-		Name:  p.name,
-		Title: p.title,
+		Name:  p.Name,
+		Title: p.Title,
 		New: func(_ context.Context, cfg dbhooks.Config, _ string) (dbhooks.Engine, error) {
-			return p.newEngine(cfg)
+			return newEngine(p, cfg)
 		},
-		Roles:            p.roles(),
+		Roles:            p.Roles(),
 		CheckParameter:   checkParameter,
-		CheckRole:        checkRole,
-		BackupsNeedProof: p.rondb,
+		CheckRole:        option.CheckRole,
+		BackupsNeedProof: p.RonDB,
 		BackupRole:       RoleData,
-		Installed:        p.installations,
+		Installed:        func(string) []engine.Installation { return installations(p) },
 		Keys: []string{
-			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,
+			option.KeyConfigFile, "password_file", option.KeyConnect,
+			option.KeyTLSCA, option.KeyTLSCert, option.KeyTLSKey, option.KeyTLSServerName,
 		},
-		Validate: p.validate,
+		Validate: func(s engine.Service, c engine.Checker) { validate(p, s, c) },
 	}
 }
 
-func (p product) roles() []model.RoleTraits {
-	roles := []model.RoleTraits{
-		// At most two: with three, replacing a lost one would require stopping the others together.
-		{Name: RoleManagement, FirstID: 49, LastID: 50, Arbitrates: true},
-		{Name: RoleData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
-		{Name: RoleSQL, FirstID: firstSQLID, LastID: lastSQLID, Optional: true, Clients: true, NoDowngrade: true},
-	}
-	if p.rondb {
-		roles[1].MaxReplicas, roles[1].Resizable = rondbReplicas, true
-		roles = append(roles,
-			model.RoleTraits{Name: RoleREST, FirstID: 185, LastID: 232, Optional: true, Clients: true})
-	}
-	return roles
-}
-
-// formatVersion returns a version from the wire as the product's programs print it.
-func (p product) formatVersion(v mgm.Version) string {
-	if p.rondb {
-		return v.RonDBString()
-	}
-	return v.String()
-}
-
-func (p product) tiers() (names []string) {
-	for _, role := range p.roles() {
-		names = append(names, role.Name)
-	}
-	return names
-}
-
-func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
-	s := &service{product: p, cfg: cfg, role: cfg.Extra[keyTier], disk: diskOf}
-	s.readTables = s.selectAll
+func newEngine(p product.Product, cfg dbhooks.Config) (dbhooks.Engine, error) {
+	s := local.New(p, cfg)
 	switch {
-	case s.role == RoleManagement:
-		return &managementNode{service: s}, nil
-	case s.role == RoleData:
+	case s.Role == RoleManagement:
+		return newManagementNode(s), nil
+	case s.Role == RoleData:
 		return newDataNode(s), nil
-	case s.role == RoleSQL:
-		return &sqlNode{service: s}, nil
-	case s.role == RoleREST && p.rondb:
-		return &restServer{service: s}, nil
+	case s.Role == RoleSQL:
+		return newSQLNode(s), nil
+	case s.Role == RoleREST && p.RonDB:
+		return &rest.Server{Service: s}, nil
 	}
 	return nil, fmt.Errorf("%w: a service of engine %s needs one of these tiers: %s",
-		model.ErrInvalid, p.name, strings.Join(p.tiers(), ", "))
+		model.ErrInvalid, p.Name, strings.Join(p.Tiers(), ", "))
 }
 
-func (p product) validate(s engine.Service, c engine.Checker) {
-	role := s.Settings[keyTier]
-	if !slices.Contains(p.tiers(), role) {
-		c.Errorf(keyTier, "%q: the tier must be one of %s", role, strings.Join(p.tiers(), ", "))
+func validate(p product.Product, s engine.Service, c engine.Checker) {
+	role := s.Settings[option.KeyTier]
+	if !slices.Contains(p.Tiers(), role) {
+		c.Errorf(option.KeyTier, "%q: the tier must be one of %s", role, strings.Join(p.Tiers(), ", "))
 		return
 	}
 	for _, key := range []struct {
@@ -132,8 +81,8 @@ func (p product) validate(s engine.Service, c engine.Checker) {
 	}{
 		{"username", []string{RoleSQL}},
 		{"password_file", []string{RoleSQL}},
-		{keyConnect, []string{RoleData, RoleSQL}},
-		{keyConfigFile, []string{RoleManagement, RoleData, RoleSQL}},
+		{option.KeyConnect, []string{RoleData, RoleSQL}},
+		{option.KeyConfigFile, []string{RoleManagement, RoleData, RoleSQL}},
 		{"listen", []string{RoleManagement, RoleSQL, RoleREST}},
 	} {
 		if s.Settings[key.name] != "" && !slices.Contains(key.roles, role) {
@@ -158,11 +107,11 @@ func checkParameter(role, name, value string) error {
 	case strings.ContainsAny(value, "\r\n\x00"):
 		return fmt.Errorf("the value of %s must be a single line", name)
 	case role == RoleREST:
-		return checkRESTParameter(name)
-	case role == RoleSQL && isPoolParameter(name):
-		return checkPoolSize(name, value)
-	case role == RoleSQL && isServerOption(name):
-		return checkServerOption(name)
+		return rest.CheckParameter(name)
+	case role == RoleSQL && option.IsPoolParameter(name):
+		return option.CheckPoolSize(name, value)
+	case role == RoleSQL && option.IsServerOption(name):
+		return option.CheckServerOption(name)
 	case configini.Reserved(name) || strings.EqualFold(name, "Dedicated"):
 		return fmt.Errorf("%s cannot be set, because Ferryman derives it from the cluster's layout", name)
 	}
@@ -170,9 +119,9 @@ func checkParameter(role, name, value string) error {
 }
 
 // installations returns a service of each role, in the units that Ferryman's own package provides.
-func (p product) installations(string) (all []engine.Installation) {
+func installations(p product.Product) (all []engine.Installation) {
 	ports := map[string]int{RoleManagement: 1186, RoleData: 11860, RoleSQL: 3306, RoleREST: 4406}
-	for _, role := range p.tiers() {
+	for _, role := range p.Tiers() {
 		all = append(all, engine.Installation{
 			Tier: role, Unit: "ferryman-ndb@" + role + ".service", User: "mysql", Port: ports[role],
 			Settings: map[string]string{"data_dir": "/var/lib/ndb/" + role}, NeedsPassword: role == RoleSQL,
@@ -180,3 +129,11 @@ func (p product) installations(string) (all []engine.Installation) {
 	}
 	return all
 }
+
+// ReleaseVersion returns the version of the unpacked release in home.
+func ReleaseVersion(ctx context.Context, home string) (string, error) {
+	return (&binaries.Locator{Dir: &workdir.Dir{Role: RoleManagement}}).ReleaseVersion(ctx, home)
+}
+
+// CompareVersions orders versions such as 9.7.2 by their numbers.
+func CompareVersions(a, b string) int { return product.CompareVersions(a, b) }

@@ -12,8 +12,16 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/cluster"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/process"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/rest"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -21,7 +29,7 @@ import (
 // fakeCluster is one service of a cluster with two node groups and two SQL nodes, whose management
 // node is a fake.
 type fakeCluster struct {
-	*service
+	*local.Service
 	t        *testing.T
 	engine   dbhooks.Engine
 	server   *fake.Server
@@ -31,14 +39,14 @@ type fakeCluster struct {
 	tables   map[string]string // ndbinfo, as ndbinfo_select_all prints it
 }
 
-func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
+func newFakeCluster(t *testing.T, p product.Product, id int) *fakeCluster {
 	nodes := fake.Cluster(4, 2)
 	for _, id := range []int{57, 58} {
 		nodes = append(nodes, mgm.Node{ID: id, Type: mgm.API, State: mgm.Connected, Address: "127.0.0.1"})
 	}
 	c := &fakeCluster{
 		t: t, id: id, running: true, server: fake.New(t, nodes...),
-		topology: model.Topology{Generation: 1, Roles: p.roles(), Replicas: 2, Created: true},
+		topology: model.Topology{Generation: 1, Roles: p.Roles(), Replicas: 2, Created: true},
 		tables: map[string]string{
 			"membership": "node_id\tleft_node\tright_node\tpresident\tarbitrator\tarb_connected\n" +
 				"1\t4\t2\t1\t49\t1\n2\t1\t3\t1\t49\t1\n3\t2\t4\t1\t49\t1\n4\t3\t1\t1\t49\t1\n",
@@ -53,7 +61,7 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 		if n.Type == mgm.Management {
 			address = c.server.Addr()
 		}
-		c.server.Update(func(s *fake.State) { s.Hostnames[n.ID] = hostOf(address) })
+		c.server.Update(func(s *fake.State) { s.Hostnames[n.ID] = cluster.HostOf(address) })
 		c.topology.Services = append(c.topology.Services, placement(n.ID, address))
 	}
 	self, placed := c.topology.ByID(id)
@@ -62,49 +70,49 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 		c.topology.Services = append(c.topology.Services, self)
 	}
 	var err error
-	c.engine, err = p.newEngine(dbhooks.Config{
-		Address: self.Address, Dir: t.TempDir(), Extra: map[string]string{keyTier: self.Role},
+	c.engine, err = newEngine(p, dbhooks.Config{
+		Address: self.Address, Dir: t.TempDir(), Extra: map[string]string{option.KeyTier: self.Role},
 	})
 	must(t, err)
 	switch e := c.engine.(type) {
 	case *dataNode:
-		c.service = e.service
+		c.Service = e.Service
 	case *managementNode:
-		c.service = e.service
+		c.Service = e.Service
 	case *sqlNode:
-		c.service = e.service
-	case *restServer:
-		c.service = e.service
+		c.Service = e.Service
+	case *rest.Server:
+		c.Service = e.Service
 	}
-	c.readTables = func(_ context.Context, _ snapshot, names ...string) ([][]row, error) {
+	c.ReadTables = func(_ context.Context, _ local.Snapshot, names ...string) ([][]ndbinfo.Row, error) {
 		text := ""
 		for _, name := range names {
 			if text += c.tables[name]; c.tables[name] == "" {
 				return nil, fmt.Errorf("cannot read %s", name)
 			}
 		}
-		return parseTables(text), nil
+		return ndbinfo.ParseTables(text), nil
 	}
-	c.findProcess = func() (process, error) {
+	c.Procs.FindProcess = func() (process.Server, error) {
 		if !c.running || c.sent("stop v2") > 0 {
-			return process{}, nil
+			return process.Server{}, nil
 		}
-		return process{ID: proc.ID{PID: 1 << 30}}, nil // beyond the kernel's limit
+		return process.Server{ID: proc.ID{PID: 1 << 30}}, nil // beyond the kernel's limit
 	}
 	// No test may depend on a quick reply.
-	c.clients = map[string]*mgm.Client{c.server.Addr(): {Addrs: []string{c.server.Addr()}, Timeout: time.Minute}}
+	c.Cluster.Cached = map[string]*mgm.Client{c.server.Addr(): {Addrs: []string{c.server.Addr()}, Timeout: time.Minute}}
 	c.publish()
-	must(t, c.writeRecord(settingsFile, settings{}))
-	v, err := c.snapshot()
+	must(t, c.WriteRecord(workdir.SettingsFile, local.Settings{}))
+	v, err := c.Snapshot()
 	must(t, err)
-	l := c.newLaunch(t.Context(), v)
+	l := c.NewLaunch(t.Context(), v)
 	l.Version = "9.7.2"
-	must(t, c.writeRecord(launchFile, l))
+	must(t, c.WriteRecord(workdir.LaunchFile, l))
 	return c
 }
 
 func (c *fakeCluster) publish() {
-	must(c.t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: c.id}))
+	must(c.t, dbhooks.WriteClusterInfo(c.Cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: c.id}))
 }
 
 func (c *fakeCluster) edit(id int, f func(*model.Placement)) {
@@ -136,10 +144,10 @@ func (c *fakeCluster) status() model.Instance {
 
 // create writes a file below the service's directory.
 func (c *fakeCluster) create(name, content string) {
-	must(c.t, os.MkdirAll(filepath.Dir(c.path(name)), 0o700))
+	must(c.t, os.MkdirAll(filepath.Dir(c.Path(name)), 0o700))
 	syscall.ForkLock.RLock() // a child that inherited the open file would make it "text file busy"
 	defer syscall.ForkLock.RUnlock()
-	must(c.t, os.WriteFile(c.path(name), []byte(content), 0o700))
+	must(c.t, os.WriteFile(c.Path(name), []byte(content), 0o700))
 }
 
 // release returns a release whose programs only print their version.
@@ -147,7 +155,7 @@ func (c *fakeCluster) release(version string, programs ...string) string {
 	for _, name := range programs {
 		c.create("release/bin/"+name, "#!/bin/sh\necho MySQL distrib mysql-"+version+" ndb-"+version+"\n")
 	}
-	return c.path("release")
+	return c.Path("release")
 }
 
 func expectError(t *testing.T, err error, want string) {

@@ -11,6 +11,10 @@ import (
 
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/mgmconfig"
+	"ferryman/dbhooks/ndb/internal/mgmmonitor"
+	"ferryman/dbhooks/ndb/internal/process"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -34,7 +38,7 @@ func TestHungManagementNode(t *testing.T) {
 		"cluster has declared the node dead": {other: mgm.NoContact, dataNode: mgm.NoContact},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newFakeCluster(t, productNDB, 50)
+			c := newFakeCluster(t, product.NDB, 50)
 			m := c.engine.(*managementNode)
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
@@ -44,20 +48,20 @@ func TestHungManagementNode(t *testing.T) {
 					conn.Close()
 				}
 			}()
-			m.cfg.Address = listener.Addr().String()
-			m.clients[m.address()] = &mgm.Client{Addrs: []string{m.address()}, Timeout: time.Nanosecond}
+			m.Cfg.Address = listener.Addr().String()
+			m.Cluster.Cached[m.Address()] = &mgm.Client{Addrs: []string{m.Address()}, Timeout: time.Nanosecond}
 			server := exec.CommandContext(t.Context(), "sleep", "600")
 			must(t, server.Start())
 			must(t, server.Process.Signal(syscall.SIGSTOP)) // so that its CPU time cannot change
 			_, err = syscall.Wait4(server.Process.Pid, nil, syscall.WUNTRACED, nil)
 			must(t, err)
-			p := process{proc.ID{PID: server.Process.Pid}, []string{m.defaultsFlag()}}
+			p := process.Server{ID: proc.ID{PID: server.Process.Pid}, Args: []string{m.DefaultsFlag()}}
 			if tt.foreign {
-				p.args = nil
+				p.Args = nil
 			}
-			m.findProcess = func() (process, error) {
+			m.Procs.FindProcess = func() (process.Server, error) {
 				if stat, err := proc.ReadStat(p.PID); err != nil || stat.Exited() {
-					return process{}, nil
+					return process.Server{}, nil
 				}
 				return p, nil
 			}
@@ -74,10 +78,10 @@ func TestHungManagementNode(t *testing.T) {
 				t.Errorf("after one failure: %+v", in)
 			}
 			if !tt.recent {
-				m.hang.since = m.hang.since.Add(-hungAfter)
+				m.hangs.Since = m.hangs.Since.Add(-mgmmonitor.HungAfter)
 			}
 			if tt.frozen {
-				m.hang.computed = m.hang.since
+				m.hangs.Computed = m.hangs.Since
 			}
 			if tt.unreachable {
 				listener.Close()
@@ -87,14 +91,14 @@ func TestHungManagementNode(t *testing.T) {
 			if asks := len(in.Upkeep) == 1 && in.Version != ""; asks != (tt.want == "") || !strings.Contains(in.Reason, tt.want) {
 				t.Errorf("got %+v", in)
 			}
-			c.create(configFile, "")
+			c.create(mgmconfig.ConfigFile, "")
 			_, err = m.Do(t.Context(), model.OpConfigure, model.Args{})
 			expectError(t, err, "not responding") // and kills nothing
 			if tt.recovers {
-				m.cfg.Address = c.server.Addr()
+				m.Cfg.Address = c.server.Addr()
 			}
-			result, err := m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &killTask})
-			_ = signalWorker(p.PID)
+			result, err := m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &mgmmonitor.KillTask})
+			_ = process.TerminateWorker(p.PID)
 			_ = server.Wait()
 			killed := server.ProcessState.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL
 			if killed != (tt.want == "" && !tt.recovers) || killed != (len(result.Notes) > 0) || err != nil && !isBlocked(err) {
@@ -107,8 +111,8 @@ func TestHungManagementNode(t *testing.T) {
 func TestNoReloadIsRequestedWhileAManagementNodeIsAbsent(t *testing.T) {
 	t.Parallel()
 	for _, state := range []mgm.State{mgm.Connected, mgm.NoContact} {
-		c := newFakeCluster(t, productNDB, 49)
-		c.create(configFile, "outdated")
+		c := newFakeCluster(t, product.NDB, 49)
+		c.create(mgmconfig.ConfigFile, "outdated")
 		c.server.Update(func(s *fake.State) {
 			s.Nodes = slices.Concat(s.Nodes, []mgm.Node{{ID: 50, Type: mgm.Management, State: state}})
 		})

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgmmonitor"
+	"ferryman/dbhooks/ndb/internal/process"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -29,7 +32,7 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 		"reconnects before the step":   {checks: 2, reconnects: true, warns: true, asks: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newFakeCluster(t, productNDB, 49)
+			c := newFakeCluster(t, product.NDB, 49)
 			m := c.engine.(*managementNode)
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
@@ -41,11 +44,11 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 			server := exec.CommandContext(t.Context(), "sleep", "600")
 			must(t, server.Start())
 			defer func() { _, _ = server.Process.Kill(), server.Wait() }()
-			m.findProcess = func() (process, error) {
+			m.Procs.FindProcess = func() (process.Server, error) {
 				if stat, err := proc.ReadStat(server.Process.Pid); err != nil || stat.Exited() {
-					return process{}, nil
+					return process.Server{}, nil
 				}
-				return process{proc.ID{PID: server.Process.Pid}, []string{m.defaultsFlag()}}, nil
+				return process.Server{ID: proc.ID{PID: server.Process.Pid}, Args: []string{m.DefaultsFlag()}}, nil
 			}
 			if !tt.neverMet {
 				c.status()
@@ -62,7 +65,7 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 
 			before := len(c.status().Warnings)
 			for range tt.checks {
-				m.links.checked = time.Time{}
+				m.linkJudge.Checked = time.Time{}
 				must(t, m.Tend(t.Context()))
 			}
 			in := c.status()
@@ -73,9 +76,9 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 				c.setState(1, mgm.Started)
 			}
 			if tt.warns {
-				_, err = m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &reconnectTask})
+				_, err = m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &mgmmonitor.ReconnectTask})
 			}
-			if p, _ := m.findProcess(); (p.PID == 0) != tt.stops || (err != nil) != tt.partnerStarts {
+			if p, _ := m.Procs.FindProcess(); (p.PID == 0) != tt.stops || (err != nil) != tt.partnerStarts {
 				t.Errorf("got process %d and %v", p.PID, err)
 			}
 		})

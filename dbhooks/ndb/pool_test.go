@@ -5,8 +5,12 @@ import (
 	"slices"
 	"testing"
 
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
@@ -20,16 +24,16 @@ func (c *fakeCluster) connect(id int) {
 
 func TestConfigDeclaresAPISlotsForConnectionPools(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 49)
+	c := newFakeCluster(t, product.NDB, 49)
 	m := c.engine.(*managementNode)
 	expect := func(size string, hosts map[int]string, absent int) {
 		t.Helper()
-		v, err := m.snapshot()
+		v, err := m.Snapshot()
 		must(t, err)
-		client, err := m.patientClient(m.address())
+		client, err := m.Cluster.PatientClient(m.Address())
 		must(t, err)
-		must(t, m.recordUsedPool(t.Context(), v, client))
-		config, err := c.generate(&c.topology, params{poolKey: size})
+		must(t, m.reloader.RecordUsedPool(t.Context(), v, client))
+		config, err := newManagementNode(c.Service).Generate(&c.topology, params{poolKey: size})
 		must(t, err)
 		for id, host := range hosts {
 			if n, ok := config.Node(id); !ok || n.Host != host || config.Number(n, "Dedicated", 0) != 1 {
@@ -55,13 +59,13 @@ func TestPoolIsRefusedWithoutNodeIDs(t *testing.T) {
 		want    string
 	}{{"2", 72, false, ""}, {"2", 73, false, "below 73"}, {"1", 73, false, ""}, {"2", 57, true, "config_file"}} {
 		topology := &model.Topology{Adopted: tt.adopted, Services: []model.Placement{placement(tt.id, "")}}
-		expectError(t, checkPool(topology, params{poolKey: tt.size}), tt.want)
+		expectError(t, option.CheckPool(topology, params{poolKey: tt.size}), tt.want)
 	}
 }
 
 func TestDataNodeRestartsForALargerPool(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 1)
+	c := newFakeCluster(t, product.NDB, 1)
 	for size, want := range map[string]bool{"1": false, "2": true} {
 		result, err := c.engine.Do(t.Context(), model.OpConfigure, model.Args{Parameters: params{poolKey: size}})
 		must(t, err)
@@ -73,15 +77,15 @@ func TestDataNodeRestartsForALargerPool(t *testing.T) {
 
 func TestSQLNodeStartsAndVerifiesItsPool(t *testing.T) {
 	t.Parallel()
-	c := newFakeCluster(t, productNDB, 58)
+	c := newFakeCluster(t, product.NDB, 58)
 	c.running = false
 	c.create("data/mysql.ibd", "")
-	must(t, c.writeRecord(settingsFile, settings{Parameters: params{poolKey: "3"}}))
+	must(t, c.WriteRecord(workdir.SettingsFile, local.Settings{Parameters: params{poolKey: "3"}}))
 	command, err := c.engine.Command(t.Context(), c.release("9.7.2", "mysqld"))
 	if must(t, err); !slices.Contains(command.Exec, "--ndb-cluster-connection-pool-nodeids=58,170,154") {
 		t.Errorf("got %q", command.Exec)
 	}
-	if ids := (settings{Parameters: params{poolKey: "3"}}).poolIDs(73); !slices.Equal(ids, []int{73}) {
+	if ids := (local.Settings{Parameters: params{poolKey: "3"}}).PoolIDs(73); !slices.Equal(ids, []int{73}) {
 		t.Errorf("the 17th SQL node gets %v", ids)
 	}
 	expired, cancel := context.WithCancel(t.Context())

@@ -6,13 +6,18 @@ import (
 	"os"
 	"testing"
 
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/mgmconfig"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
 func TestCloneOfEachRole(t *testing.T) {
 	t.Parallel()
-	const cache = cacheDir + "/ndb_49_config.bin.1"
+	const cache = mgmconfig.CacheDir + "/ndb_49_config.bin.1"
 	for name, tt := range map[string]struct {
 		id                 int
 		file               string
@@ -27,12 +32,12 @@ func TestCloneOfEachRole(t *testing.T) {
 		"adopted SQL node":        {id: 57, file: "mysql.ibd", want: model.ErrUnsupported.Error()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newFakeCluster(t, productNDB, tt.id)
+			c := newFakeCluster(t, product.NDB, tt.id)
 			c.running = tt.running
 			c.create(tt.file, "")
 			result, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: true})
 			expectError(t, err, tt.want)
-			if exists(c.path(tt.file)) != (tt.want != "") {
+			if fsutil.Exists(c.Path(tt.file)) != (tt.want != "") {
 				t.Errorf("%s exists: %t", tt.file, tt.want == "")
 			}
 			if can := c.engine.Traits().Can(model.OpClone); can != (tt.want == "" || tt.running) {
@@ -48,9 +53,9 @@ func TestCloneOfEachRole(t *testing.T) {
 
 func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
 	t.Parallel()
-	const cache = cacheDir + "/ndb_49_config.bin.1"
+	const cache = mgmconfig.CacheDir + "/ndb_49_config.bin.1"
 	for generation, want := range []string{"no other management node", ""} {
-		c := newFakeCluster(t, productNDB, 49)
+		c := newFakeCluster(t, product.NDB, 49)
 		other := fake.New(t, fake.Cluster(4, 2)...)
 		other.Update(func(s *fake.State) { s.Generation = uint32(generation) })
 		c.topology.Services = append(c.topology.Services, placement(50, other.Addr()))
@@ -58,7 +63,7 @@ func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
 		c.running = false
 		c.create(cache, "")
 		_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: true})
-		if expectError(t, err, want); exists(c.path(cache)) != (want != "") {
+		if expectError(t, err, want); fsutil.Exists(c.Path(cache)) != (want != "") {
 			t.Errorf("the other node serves generation %d; the cache exists: %t", generation, want == "")
 		}
 	}
@@ -77,19 +82,19 @@ func TestLackOfDiskSpaceIsDetectedBeforeTheStop(t *testing.T) {
 		"reinit of an SQL node": {id: 57, file: "data/mysql.ibd"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newFakeCluster(t, productNDB, tt.id)
+			c := newFakeCluster(t, product.NDB, tt.id)
 			c.create(tt.file, "")
 			if why := c.status().CannotClone; why != "" {
 				t.Errorf("with small files: %s", why)
 			}
-			tooLarge := diskOf(c.cfg.Dir).Size + 1<<30
-			next := settings{Parameters: params{"sql/innodb_redo_log_capacity": fmt.Sprint(int64(tooLarge))}}
+			tooLarge := fsutil.DiskOf(c.Cfg.Dir).Size + 1<<30
+			next := local.Settings{Parameters: params{"sql/innodb_redo_log_capacity": fmt.Sprint(int64(tooLarge))}}
 			if tt.initial {
 				next.Initial = params{"fragmentlogfilesize": "8M"}
 			}
-			must(t, c.writeRecord(settingsFile, next))
+			must(t, c.WriteRecord(workdir.SettingsFile, next))
 			if d, isData := c.engine.(*dataNode); isData {
-				must(t, os.Truncate(c.path(sysfile), int64(tooLarge))) // sparse
+				must(t, os.Truncate(c.Path(sysfile), int64(tooLarge))) // sparse
 				must(t, d.Tend(t.Context()))
 			}
 			expectError(t, errors.New(c.status().CannotClone), want)
@@ -98,7 +103,7 @@ func TestLackOfDiskSpaceIsDetectedBeforeTheStop(t *testing.T) {
 			}
 			c.running = false
 			_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: !tt.initial})
-			if expectError(t, err, want); !exists(c.path(tt.file)) {
+			if expectError(t, err, want); !fsutil.Exists(c.Path(tt.file)) {
 				t.Error("the files were moved")
 			}
 		})

@@ -14,7 +14,10 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/cluster"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
 
@@ -41,7 +44,7 @@ func TestRealRestarts(t *testing.T) {
 	c.step("a refused login proves that mysqld is alive, and a new password is used at once")
 	cfg, password := c.nodes[sqlID].cfg, "wrong"
 	cfg.ReadPassword = func() (string, error) { return password, nil }
-	locked, _ := c.product.newEngine(cfg)
+	locked, _ := newEngine(c.product, cfg)
 	defer locked.(*sqlNode).Close()
 	if in, err := locked.Status(t.Context()); err != nil || !in.Running || in.Unobservable == "" || in.Healthy || !in.Writable {
 		t.Errorf("with a wrong password: %+v, %v", in, err)
@@ -145,10 +148,10 @@ func TestRealRestarts(t *testing.T) {
 	defer ddl.Wait()
 	defer cancel()
 	data := c.nodes[2].Engine.(*dataNode)
-	v, err := data.snapshot()
+	v, err := data.Snapshot()
 	must(t, err)
 	c.await(func() error {
-		err := data.checkCluster(ctx, v, c.management(), 2)
+		err := data.Stopper.CheckCluster(ctx, v, c.management(), 2)
 		if err == nil || !strings.Contains(err.Error(), "a schema change is running") {
 			return fmt.Errorf("no schema change was detected: %v", err)
 		}
@@ -249,7 +252,7 @@ func TestRealReplacements(t *testing.T) {
 	c.expectNeeds(model.NeedsConfigure, 49, 50)
 	c.succeed(49, model.OpConfigure, model.Args{})
 	c.succeed(50, model.OpConfigure, model.Args{})
-	if !c.product.rondb { // RonDB tells the running nodes
+	if !c.product.RonDB { // RonDB tells the running nodes
 		c.expectNeeds(model.NeedsRestart, 2, sqlID)
 		c.restart(sqlID) // first, because the new node waits for every SQL node to connect to it
 	}
@@ -261,7 +264,7 @@ func TestRealReplacements(t *testing.T) {
 	c.start(2)
 	c.expectNeeds("", 2, sqlID)
 
-	if c.product.rondb {
+	if c.product.RonDB {
 		c.checkRonDBRoles()
 	}
 
@@ -359,7 +362,7 @@ func TestRealNewGroup(t *testing.T) {
 		t.Fatalf("notes: %q", notes)
 	}
 	warnsOfMaxRows := func() bool {
-		c.nodes[sqlID].Engine.(*sqlNode).maxRows.checked = time.Time{}
+		c.nodes[sqlID].Engine.(*sqlNode).Monitor.MaxRows.Checked = time.Time{}
 		c.tendSQLNodes()
 		return slices.Contains(c.status(sqlID).Warnings, notes[0])
 	}
@@ -404,17 +407,17 @@ func newHandmadeCluster(t *testing.T, defaults string) *realCluster {
 	}
 	text += fmt.Sprintf("[tcp default]\nSendBufferMemory=1M\n[api]\nNodeId=60\n[api]\nNodeId=61\n"+
 		"[ndb_mgmd]\nNodeId=49\nHostName=%s\nPortNumber=%d\nDataDir=%s\n",
-		hostOf(address), portOf(address), c.nodes[49].cfg.Dir)
+		cluster.HostOf(address), cluster.PortOf(address), c.nodes[49].cfg.Dir)
 	for _, id := range []int{1, 2} { // with dynamic ports
 		cfg := c.nodes[id].cfg
-		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=%s\nDataDir=%s\n", id, hostOf(cfg.Address), cfg.Dir)
+		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=%s\nDataDir=%s\n", id, cluster.HostOf(cfg.Address), cfg.Dir)
 		if id == 2 { // which leaves no file with the node's ID in DataDir
 			text += "FileSystemPath=" + t.TempDir() + "\n"
 		}
-		cfg.Extra[keyConnect] = address
+		cfg.Extra[option.KeyConnect] = address
 	}
 	must(t, os.WriteFile(file, []byte(text), 0o600))
-	c.nodes[49].cfg.Extra[keyConfigFile] = file
+	c.nodes[49].cfg.Extra[option.KeyConfigFile] = file
 	t.Setenv("PATH", c.releases[0]+"/bin:"+os.Getenv("PATH"))
 	for id, n := range c.nodes {
 		must(t, os.Remove(filepath.Join(n.cfg.Dir, dbhooks.ClusterInfoFile)))
@@ -423,7 +426,7 @@ func newHandmadeCluster(t *testing.T, defaults string) *realCluster {
 			args = []string{"ndb_mgmd", "--no-defaults", "-f", file, "--configdir=" + c.dir}
 		}
 		c.run(id, dbhooks.Command{Dir: n.cfg.Dir, Exec: append(args, "--nodaemon",
-			fmt.Sprint("--ndb-nodeid=", id), "--bind-address="+hostOf(n.cfg.Address))})
+			fmt.Sprint("--ndb-nodeid=", id), "--bind-address="+cluster.HostOf(n.cfg.Address))})
 	}
 	return c
 }
@@ -443,7 +446,7 @@ func TestRealAdoption(t *testing.T) {
 	c.step("a data node's address must have its HostName")
 	cfg := c.nodes[1].cfg
 	cfg.Address = "localhost:11860"
-	misnamed, _ := productNDB.newEngine(cfg)
+	misnamed, _ := newEngine(product.NDB, cfg)
 	if in, err := misnamed.Status(t.Context()); err != nil || !strings.Contains(fmt.Sprint(in.Adoption), "HostName=") {
 		t.Errorf("got %+v, %v", in.Adoption, err)
 	}

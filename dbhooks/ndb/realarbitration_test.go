@@ -11,7 +11,10 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/cluster"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
 
@@ -21,7 +24,7 @@ func (c *realCluster) shareHost(with int, ids ...int) {
 		for i, p := range c.topology.Services {
 			if slices.Contains(ids, p.ID) {
 				n := c.nodes[p.ID]
-				n.cfg.Address = fmt.Sprint(hostOf(c.nodes[with].cfg.Address), ":", portOf(p.Address)+p.ID)
+				n.cfg.Address = fmt.Sprint(cluster.HostOf(c.nodes[with].cfg.Address), ":", cluster.PortOf(p.Address)+p.ID)
 				c.topology.Services[i].Address = n.cfg.Address
 				c.reopen(p.ID)
 			}
@@ -31,19 +34,19 @@ func (c *realCluster) shareHost(with int, ids ...int) {
 
 // reopen gives a node a new engine, after a change of its cfg.
 func (c *realCluster) reopen(id int) {
-	e, err := productNDB.newEngine(c.nodes[id].cfg)
+	e, err := newEngine(product.NDB, c.nodes[id].cfg)
 	must(c.t, err)
 	c.nodes[id].Engine = e
 }
 
 // table returns an ndbinfo table, which it reads as data node id would.
-func (c *realCluster) table(id int, name string) []row {
+func (c *realCluster) table(id int, name string) []ndbinfo.Row {
 	data := c.nodes[id].Engine.(*dataNode)
-	v, err := data.snapshot()
+	v, err := data.Snapshot()
 	must(c.t, err)
-	var tables [][]row
+	var tables [][]ndbinfo.Row
 	c.await(func() (err error) {
-		tables, err = data.selectAll(c.t.Context(), v, name)
+		tables, err = data.SelectAll(c.t.Context(), v, name)
 		return err
 	})
 	return tables[0]
@@ -107,7 +110,7 @@ func TestRealReplacedManagementNodeReturns(t *testing.T) {
 
 	c.step("no data node stops while two management nodes have one ID")
 	c.await(func() error {
-		if !slices.ContainsFunc(c.table(1, "transporters"), func(r row) bool {
+		if !slices.ContainsFunc(c.table(1, "transporters"), func(r ndbinfo.Row) bool {
 			return r.Number("remote_node_id") == 49 && r.Number("connection_status") == 0
 		}) {
 			return errors.New("no data node has connected to the old host")
@@ -159,7 +162,7 @@ func newPartitioner(t *testing.T) func(c *realCluster, verb string) {
 		ip(t, "rule del pref 0")
 	})
 	return func(c *realCluster, verb string) {
-		a, b := hostOf(c.nodes[1].cfg.Address), hostOf(c.nodes[2].cfg.Address)
+		a, b := cluster.HostOf(c.nodes[1].cfg.Address), cluster.HostOf(c.nodes[2].cfg.Address)
 		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, a, b))
 		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, b, a))
 	}

@@ -17,7 +17,14 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/binaries"
+	"ferryman/dbhooks/ndb/internal/cluster"
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/sqlshare"
 	"ferryman/demo/port"
 	"ferryman/model"
 )
@@ -25,10 +32,12 @@ import (
 // testPassword has the characters that need quoting in SQL.
 const testPassword = `it's a \secret`
 
+const sqlID = 57
+
 // realCluster runs NDB's own programs through the engine, and plays the planner's part.
 type realCluster struct {
 	t          *testing.T
-	product    product
+	product    product.Product
 	dir        string
 	releases   []string
 	topology   model.Topology
@@ -75,8 +84,8 @@ func newEmptyCluster(t *testing.T) *realCluster {
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 	c := &realCluster{
-		t: t, product: productNDB, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
-		topology: model.Topology{Roles: productNDB.roles(), Replicas: 2}, nodes: map[int]*realNode{},
+		t: t, product: product.NDB, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
+		topology: model.Topology{Roles: product.NDB.Roles(), Replicas: 2}, nodes: map[int]*realNode{},
 		parameters: map[string]string{
 			"data/DataMemory": "40M", "data/SharedGlobalMemory": "20M", "data/DiskPageBufferMemory": "4M",
 			"data/RedoBuffer": "4M", "data/NoOfFragmentLogFiles": "3", "data/FragmentLogFileSize": "4M",
@@ -88,9 +97,9 @@ func newEmptyCluster(t *testing.T) *realCluster {
 			"sql/performance_schema": "OFF", "sql/skip_log_bin": "ON", "sql/ndb_index_stat_enable": "OFF",
 		},
 	}
-	version, err := run(t.Context(), filepath.Join(bins[0], "ndb_mgmd"), "--no-defaults", "--version")
+	version, err := binaries.Run(t.Context(), filepath.Join(bins[0], "ndb_mgmd"), "--no-defaults", "--version")
 	if must(t, err); strings.Contains(version, "RonDB") { // as given to scripts/ndb-check
-		c.product, c.topology.Roles = productRonDB, productRonDB.roles()
+		c.product, c.topology.Roles = product.RonDB, product.RonDB.Roles()
 		maps.Copy(c.parameters, params{
 			"data/AutomaticMemoryConfig": "false", "data/NumCPUs": "2", "data/SpinMethod": "StaticSpinning",
 			"data/SharedGlobalMemory": "256M", "data/TransactionMemory": "128M", "data/DiskPageBufferMemory": "64M",
@@ -126,19 +135,19 @@ func (c *realCluster) place(stage model.PlacementStage, ids ...int) {
 			c.hosts++
 			p := placement(id, port.OnHost(c.hosts))
 			if p.Role == RoleData {
-				p.Address = hostOf(p.Address) + ":11860"
+				p.Address = cluster.HostOf(p.Address) + ":11860"
 			}
 			p.Since, p.Stage = c.topology.Generation, stage
 			cfg := dbhooks.Config{
 				Address: p.Address, Dir: filepath.Join(c.dir, fmt.Sprint("host", c.hosts)),
-				Password: testPassword, Extra: map[string]string{keyTier: p.Role},
+				Password: testPassword, Extra: map[string]string{option.KeyTier: p.Role},
 			}
-			if p.Role == RoleData && c.product.rondb {
-				p.Group = fmt.Sprint((id - 1) / rondbReplicas)
+			if p.Role == RoleData && c.product.RonDB {
+				p.Group = fmt.Sprint((id - 1) / product.RondbReplicas)
 			} else if p.Role == RoleData {
 				cfg.Program = "ndbd" // it needs less memory
 			}
-			e, err := c.product.newEngine(cfg)
+			e, err := newEngine(c.product, cfg)
 			must(c.t, err)
 			c.nodes[id] = &realNode{Engine: e, cfg: cfg}
 			c.topology.Services = append(slices.DeleteFunc(c.topology.Services,
@@ -166,7 +175,7 @@ func (c *realCluster) setStage(stage model.PlacementStage, ids ...int) {
 // placement derives the role from the ID, and puts consecutive pairs of data nodes in a group.
 func placement(id int, address string) model.Placement {
 	p := model.Placement{ID: id, Address: address}
-	for _, role := range productRonDB.roles() {
+	for _, role := range product.RonDB.Roles() {
 		if role.FirstID <= id && id <= role.LastID {
 			p.Role = role.Name
 		}
@@ -245,7 +254,7 @@ func (c *realCluster) run(id int, command dbhooks.Command) {
 			<-exited
 		}
 		if text, _ := os.ReadFile(log.Name()); c.t.Failed() && n.cmd == cmd {
-			c.t.Logf("node %d:\n%s", id, strings.ReplaceAll(lastLines(schedulingNoise.ReplaceAllString(string(text), ""), 8), "; ", "\n"))
+			c.t.Logf("node %d:\n%s", id, strings.ReplaceAll(binaries.LastLines(schedulingNoise.ReplaceAllString(string(text), ""), 8), "; ", "\n"))
 		}
 	})
 }
@@ -275,7 +284,7 @@ func (c *realCluster) stop(id int) {
 	c.t.Helper()
 	n := c.nodes[id]
 	c.untilUnblocked(func() error {
-		if err := blocked(c.status(id).Blockers...); err != nil {
+		if err := local.Blocked(c.status(id).Blockers...); err != nil {
 			return err
 		}
 		if stopper, ok := n.Engine.(dbhooks.Stopper); ok {
@@ -340,7 +349,7 @@ func (c *realCluster) awaitStatus(id int, ok func(model.Instance) bool) (in mode
 
 func (c *realCluster) awaitHealthy(id int) {
 	c.t.Helper()
-	if exists(filepath.Join(c.nodes[id].cfg.Dir, newNodeFile)) {
+	if fsutil.Exists(filepath.Join(c.nodes[id].cfg.Dir, sqlshare.NewNodeFile)) {
 		c.awaitCopy(id)
 	}
 	c.awaitStatus(id, func(in model.Instance) bool {
@@ -383,12 +392,10 @@ func (c *realCluster) expectStopBlocked(id int, want string) {
 	}
 }
 
-const sqlID = 57
-
 func (c *realCluster) db() *sql.DB { return c.dbOf(sqlID) }
 
 func (c *realCluster) dbOf(id int) *sql.DB {
-	db, err := c.nodes[id].Engine.(*sqlNode).db()
+	db, err := c.nodes[id].Engine.(*sqlNode).DB()
 	must(c.t, err)
 	return db
 }

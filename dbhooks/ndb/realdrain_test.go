@@ -14,6 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/cluster"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/sqlserver"
 	"ferryman/model"
 )
 
@@ -31,7 +34,7 @@ func (c *realCluster) startHAProxy(ids ...int) (socket string) {
 			}
 		}))
 		c.t.Cleanup(guard.Close)
-		host, port := splitAddress(guard.Listener.Addr().String())
+		host, port := cluster.SplitAddress(guard.Listener.Addr().String())
 		text += fmt.Sprintf(" server sql%d %s check addr %s port %d\n", id, n.cfg.Address, host, port)
 	}
 	must(c.t, os.WriteFile(file, []byte(text), 0o600))
@@ -47,7 +50,7 @@ func TestRealDrain(t *testing.T) {
 	delete(c.parameters, "sql/skip_log_bin")
 	c.parameters["sql/ndb_log_bin"] = "ON"
 	c.place(model.StageActive, 49, 1, 2, sqlID, second)
-	for _, role := range productNDB.tiers() {
+	for _, role := range product.NDB.Tiers() {
 		c.startAll(role)
 	}
 	c.exec("CREATE USER app IDENTIFIED BY 'password'", "GRANT NDB_STORED_USER, REPLICATION SLAVE ON *.* TO app")
@@ -94,12 +97,12 @@ func TestRealDrain(t *testing.T) {
 	}
 
 	c.step("the drain of a replica's source says what the restart does to the binary log")
-	host, port := splitAddress(c.nodes[sqlID].cfg.Address)
+	host, port := cluster.SplitAddress(c.nodes[sqlID].cfg.Address)
 	c.session(c.dbOf(second), fmt.Sprintf("CHANGE REPLICATION SOURCE TO SOURCE_HOST = '%s', SOURCE_PORT = %d, "+
 		"SOURCE_USER = 'app', SOURCE_PASSWORD = 'password', SOURCE_SSL = 1, SOURCE_AUTO_POSITION = 0", host, port),
 		"START REPLICA IO_THREAD")
 	c.await(func() error {
-		if !feedsReplica(t.Context(), c.db()) {
+		if !sqlserver.FeedsReplica(t.Context(), c.db()) {
 			return fmt.Errorf("no replica has connected")
 		}
 		return nil

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
 
@@ -92,7 +93,7 @@ func TestRealPartialStart(t *testing.T) {
 	c := newEmptyCluster(t)
 	c.parameters["data/StartPartialTimeout"] = "1000"
 	c.place(model.StageActive, 49, 1, 2, sqlID)
-	for _, role := range productNDB.tiers() {
+	for _, role := range product.NDB.Tiers() {
 		c.startAll(role)
 	}
 	c.change(func() { c.topology.Created = true })

@@ -7,6 +7,10 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/binaries"
+	"ferryman/dbhooks/ndb/internal/fsutil"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/redistribute"
 	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/model"
 )
@@ -30,7 +34,7 @@ func (c *realCluster) createDiskTables() {
 		c.await(func() error {
 			_, err := c.db().Exec(statement)
 			if err != nil { // short values write too little redo for a checkpoint to free the undo log
-				_, _ = run(c.t.Context(), filepath.Join(c.releases[0], "bin", "ndb_mgm"), "--no-defaults",
+				_, _ = binaries.Run(c.t.Context(), filepath.Join(c.releases[0], "bin", "ndb_mgm"), "--no-defaults",
 					"-c", c.nodes[49].cfg.Address, "-e", "ALL DUMP 7099")
 			}
 			return err
@@ -43,7 +47,7 @@ func (c *realCluster) failToReorganize() {
 	t, db, node := c.t, c.db(), c.nodes[sqlID].Engine.(*sqlNode)
 	const byHand = "ALTER TABLE ondisk.b ALGORITHM=INPLACE, REORGANIZE PARTITION"
 	miscounted := func() bool {
-		node.countedAt = time.Time{}
+		node.Monitor.CountedAt = time.Time{}
 		c.tendSQLNodes()
 		return slices.ContainsFunc(c.status(sqlID).Warnings, func(w string) bool { return strings.Contains(w, "table ondisk.b") })
 	}
@@ -57,19 +61,19 @@ func (c *realCluster) failToReorganize() {
 	}
 
 	c.step("a reorganization that could not begin is retried")
-	tables, err := node.listTables(t.Context(), db)
+	tables, err := node.reorganizer.ListTables(t.Context(), db)
 	must(t, err)
 	reader, err := db.Begin()
 	must(t, err)
 	_, err = sqlrow.Query(t.Context(), reader, "SELECT id FROM ondisk.a LIMIT 1")
 	must(t, err)
-	if err := node.reorganize(t.Context(), db, tables[0], 0); !isBlocked(err) || exists(node.path(attemptFile)) {
+	if err := node.reorganizer.Reorganize(t.Context(), db, tables[0], 0); !isBlocked(err) || fsutil.Exists(node.Path(redistribute.AttemptFile)) {
 		t.Fatalf("while a transaction uses the table: %v", err)
 	}
 	must(t, reader.Commit())
 
 	c.step("a failed reorganization is not retried, even after its cause is fixed")
-	if err := node.reorganize(t.Context(), db, tables[0], 0); err == nil || isBlocked(err) {
+	if err := node.reorganizer.Reorganize(t.Context(), db, tables[0], 0); err == nil || isBlocked(err) {
 		t.Fatalf("without the check of the space: %#v", err)
 	}
 	_, err = db.Exec(byHand)
@@ -105,7 +109,7 @@ func (c *realCluster) failToReorganize() {
 	}
 	c.restart(1)
 	c.restart(3)
-	if why := miscountedReplicas(c.table(1, "table_fragments")); why != "" {
+	if why := ndbinfo.MiscountedReplicas(c.table(1, "table_fragments")); why != "" {
 		t.Fatal(why)
 	}
 }

@@ -15,9 +15,15 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/backup"
+	"ferryman/dbhooks/ndb/internal/binaries"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
+
+const shopDigest = "SELECT CONCAT_WS(' ', COUNT(*), SUM(CRC32(CONCAT(mail, note))), " +
+	"(SELECT SUM(n) FROM `odd, -d.b`.`--it's`)) FROM shop.a JOIN shop.b ON b.a = a.id"
 
 // shop has the kinds of object that a restore must recreate, and names that need quoting.
 var shop = []string{
@@ -32,9 +38,6 @@ var shop = []string{
 	"INSERT INTO shop.b SELECT id, id FROM shop.a",
 	"INSERT INTO `odd, -d.b`.`--it's` VALUES (7), (7)",
 }
-
-const shopDigest = "SELECT CONCAT_WS(' ', COUNT(*), SUM(CRC32(CONCAT(mail, note))), " +
-	"(SELECT SUM(n) FROM `odd, -d.b`.`--it's`)) FROM shop.a JOIN shop.b ON b.a = a.id"
 
 func (c *realCluster) exec(statements ...string) {
 	c.t.Helper()
@@ -110,7 +113,7 @@ func (c *realCluster) interrupt(job dbhooks.BackupJob, task string) {
 func TestRealRestore(t *testing.T) {
 	c := newRealCluster(t, 49, 1, 2, sqlID)
 	ctx, d := t.Context(), c.nodes[1].Engine.(*dataNode)
-	if _, err := d.tool(c.releases[0], "ndb_restore"); err != nil {
+	if _, err := d.Programs.Tool(c.releases[0], "ndb_restore"); err != nil {
 		t.Skip(err)
 	}
 	c.exec(shop...)
@@ -180,13 +183,13 @@ func TestRealRestore(t *testing.T) {
 	}
 
 	c.step("the tables can be dropped after the foreign keys were created")
-	l, err := d.newLoad(ctx, job)
+	l, err := d.Restorer.NewLoad(ctx, job)
 	must(t, err)
-	files, err := readBackup(job.Dir)
+	files, err := backup.ReadBackup(job.Dir)
 	must(t, err)
-	objects, err := l.dictionary(ctx)
+	objects, err := l.Dictionary(ctx)
 	must(t, err)
-	must(t, l.drop(ctx, files, objects))
+	must(t, l.Drop(ctx, files, objects))
 
 	c.step("an existing tablespace is reused, and a verification creates none")
 	c.exec("DROP DATABASE shop", "CREATE DATABASE shop",
@@ -231,7 +234,7 @@ func (c *realCluster) restoreOneTable(job dbhooks.BackupJob) {
 	cmd := exec.CommandContext(c.t.Context(), "sh", "-ec", strings.ReplaceAll(script, "n1:1186", c.nodes[49].cfg.Address))
 	cmd.Dir, cmd.Env = job.Dir, []string{"PATH=" + job.Home + "/bin:/usr/bin:/bin"}
 	if out, err := cmd.CombinedOutput(); err != nil || !found {
-		c.t.Fatalf("running %q: %v: %s", script, err, lastLines(string(out), 8))
+		c.t.Fatalf("running %q: %v: %s", script, err, binaries.LastLines(string(out), 8))
 	}
 }
 
@@ -246,11 +249,11 @@ var rondbPrograms = map[string]string{
 
 // imitateRonDB gives the running data nodes RonDB's engine, and returns a release for its backups.
 func (c *realCluster) imitateRonDB() (home string) {
-	if c.product.rondb {
+	if c.product.RonDB {
 		return c.releases[0]
 	}
 	for _, p := range c.topology.OfRole(RoleData) {
-		c.nodes[p.ID].Engine.(*dataNode).product = productRonDB
+		c.nodes[p.ID].Engine.(*dataNode).Product = product.RonDB
 	}
 	home = c.t.TempDir()
 	must(c.t, os.Mkdir(home+"/bin", 0o700))
@@ -268,7 +271,7 @@ func TestRealRestoreOfRonDB(t *testing.T) {
 	maps.Copy(c.parameters, params{"data/CompressedBackup": "1", "data/MaxNoOfExecutionThreads": "4", "data/AutomaticThreadConfig": "false"})
 	c.place(model.StageActive, 49, 1, 2, sqlID)
 	for id := 1; id <= 2; id++ {
-		c.nodes[id].Engine.(*dataNode).cfg.Program = "ndbmtd"
+		c.nodes[id].Engine.(*dataNode).Cfg.Program = "ndbmtd"
 	}
 	for _, role := range []string{RoleManagement, RoleData, RoleSQL} {
 		c.startAll(role)
@@ -297,7 +300,7 @@ func TestRealRestoreOfRonDB(t *testing.T) {
 	}
 
 	c.step("a backup of one replica, as after a deactivation, is restored into two")
-	c.nodes[2].Engine.(*dataNode).product = c.product
+	c.nodes[2].Engine.(*dataNode).Product = c.product
 	c.stop(2)
 	job = backUp(1)
 	c.start(2)

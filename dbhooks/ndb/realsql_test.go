@@ -14,8 +14,13 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/sqlmonitor"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/dbhooks/ndb/internal/sqlrow"
+	"ferryman/dbhooks/ndb/internal/sqlshare"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
@@ -66,7 +71,7 @@ func (c *realCluster) session(db *sql.DB, statements ...string) (value string) {
 }
 
 func (c *realCluster) login(id int, user, password string) *sql.DB {
-	db, err := openDB(c.nodes[id].Engine.(*sqlNode).socket(), user, password)
+	db, err := openDB(c.nodes[id].Engine.(*sqlNode).Socket(), user, password)
 	must(c.t, err)
 	c.t.Cleanup(func() { db.Close() })
 	return db
@@ -77,9 +82,9 @@ func (c *realCluster) publish(ids ...int) {
 	c.t.Helper()
 	for _, id := range ids {
 		n := c.nodes[id].Engine.(*sqlNode)
-		n.sharing.readAt = time.Time{}
+		n.publisher.ReadAt = time.Time{}
 		must(c.t, n.Tend(c.t.Context()))
-		must(c.t, n.sharing.lastError())
+		must(c.t, n.publisher.LastError())
 	}
 }
 
@@ -106,12 +111,12 @@ func (c *realCluster) awaitCopy(id int) {
 	in := c.awaitStatus(id, func(in model.Instance) bool {
 		c.tendSQLNodes()
 		for _, p := range c.topology.OfRole(RoleSQL) {
-			if err := c.nodes[p.ID].Engine.(*sqlNode).sharing.lastError(); err != nil && err.Error() != last[p.ID] {
+			if err := c.nodes[p.ID].Engine.(*sqlNode).publisher.LastError(); err != nil && err.Error() != last[p.ID] {
 				last[p.ID] = err.Error()
 				c.t.Logf("SQL node %d: %v", p.ID, err)
 			}
 		}
-		return in.Healthy || in.Membership != nil && c.nodes[id].Engine.(*sqlNode).awaitsRestart() &&
+		return in.Healthy || in.Membership != nil && c.nodes[id].Engine.(*sqlNode).copier.AwaitsRestart() &&
 			in.Membership.Needs == model.NeedsRestart
 	})
 	if !in.Healthy {
@@ -157,7 +162,7 @@ func TestRealSQLNodeState(t *testing.T) {
 	file := filepath.Join(c.dir, "my.cnf")
 	must(t, os.WriteFile(file, fmt.Appendf(nil, "[mysqld]\nndb_cluster_connection_pool = 2\n"+
 		"ndb_cluster_connection_pool_nodeids = %d,%d\n", sqlID+2, sqlID), 0o600))
-	c.nodes[sqlID].cfg.Extra[keyConfigFile] = file
+	c.nodes[sqlID].cfg.Extra[option.KeyConfigFile] = file
 	c.restart(sqlID)
 	c.write(10)
 
@@ -193,7 +198,7 @@ func TestRealSQLNodeState(t *testing.T) {
 	c.expectLocalObjects(sqlID, 3, "DISABLED")
 	c.expectWarning(sqlID, "are now disabled: `shop`.`nightly`")
 	c.expectWarning(sqlID, "cannot create view `shop`.`of_scratch`")
-	must(t, os.Remove(filepath.Join(c.nodes[sqlID].cfg.Dir, copyNotesFile)))
+	must(t, os.Remove(filepath.Join(c.nodes[sqlID].cfg.Dir, sqlshare.CopyNotesFile)))
 	c.session(c.dbOf(second), "DROP VIEW shop.of_scratch")
 	c.publish(second, sqlID)
 	c.expectWarning(sqlID, "")
@@ -296,13 +301,13 @@ func (c *realCluster) checkStalledCommits() {
 		if in.CommitsStalled {
 			c.t.Fatal("commits have stalled")
 		}
-		return time.Since(idle) > 2*epochDelayLimit
+		return time.Since(idle) > 2*sqlmonitor.EpochDelayLimit
 	})
 
 	c.step("an unresponsive data node stalls the epochs")
 	n := c.nodes[sqlID].Engine.(*sqlNode)
 	stalled := func() bool { // Status would not get this far if its probe needs the silent node
-		return n.epochs.stalled(time.Now(), 0, func() string { return readEpochs(c.t.Context(), c.db()) })
+		return n.Monitor.Epochs.Stalled(time.Now(), 0, func() string { return sqlmonitor.ReadEpochs(c.t.Context(), c.db()) })
 	}
 	worker := c.status(2).PID
 	must(c.t, syscall.Kill(worker, syscall.SIGSTOP))
@@ -357,13 +362,13 @@ func (c *realCluster) checkAccessSettings() {
 func (c *realCluster) checkAccountMigration() {
 	c.t.Helper()
 	n := c.nodes[sqlID].Engine.(*sqlNode)
-	var actual launch
-	must(c.t, n.readRecord(launchFile, &actual))
+	var actual local.Launch
+	must(c.t, n.ReadRecord(workdir.LaunchFile, &actual))
 	old, next := actual, "8.4.0"
-	if old.Version = "8.0.40"; n.product.rondb {
+	if old.Version = "8.0.40"; n.Product.RonDB {
 		old.Version, next = "22.10.9", "24.10.0"
 	}
-	must(c.t, n.writeRecord(launchFile, old))
+	must(c.t, n.WriteRecord(workdir.LaunchFile, old))
 	expect := func(parameters params, want ...string) {
 		c.t.Helper()
 		blockers := c.succeed(sqlID, model.OpPreflight, model.Args{Version: next, Parameters: parameters}).Blockers
@@ -380,5 +385,5 @@ func (c *realCluster) checkAccountMigration() {
 	expect(params{}, "REVOKE SET_USER_ID", "loose_mysql_native_password")
 	expect(params{"sql/loose_mysql_native_password": "ON"}, "REVOKE SET_USER_ID")
 	c.session(c.db(), "DROP USER legacy")
-	must(c.t, n.writeRecord(launchFile, actual))
+	must(c.t, n.WriteRecord(workdir.LaunchFile, actual))
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/option"
 	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/model"
 )
@@ -62,7 +64,7 @@ func TestRealNeedsOfAStart(t *testing.T) {
 // checkSpare runs the preflight of a data service on a new host.
 func (c *realCluster) checkSpare() error {
 	dir := c.t.TempDir()
-	e, err := c.product.newEngine(dbhooks.Config{Address: "127.0.0.254:11860", Dir: dir, Extra: map[string]string{keyTier: RoleData}})
+	e, err := newEngine(c.product, dbhooks.Config{Address: "127.0.0.254:11860", Dir: dir, Extra: map[string]string{option.KeyTier: RoleData}})
 	must(c.t, err)
 	if len(c.topology.Services) > 0 {
 		must(c.t, dbhooks.WriteClusterInfo(dir, dbhooks.ClusterInfo{Topology: &c.topology}))
@@ -71,7 +73,7 @@ func (c *realCluster) checkSpare() error {
 	if err != nil {
 		return err
 	}
-	return blocked(result.Blockers...)
+	return local.Blocked(result.Blockers...)
 }
 
 func (c *realCluster) expectFailedStart(id int, code, want string) {
@@ -113,7 +115,7 @@ func (c *realCluster) checkLockedRow() {
 }
 
 func (c *realCluster) spaceWarnings() string {
-	c.nodes[sqlID].Engine.(*sqlNode).diskData.checked = time.Time{}
+	c.nodes[sqlID].Engine.(*sqlNode).Monitor.DiskData.Checked = time.Time{}
 	c.tendSQLNodes()
 	return fmt.Sprint(c.awaitStatus(sqlID, func(in model.Instance) bool { return in.Healthy }).Warnings)
 }

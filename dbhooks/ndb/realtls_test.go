@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/mgmconfig"
+	"ferryman/dbhooks/ndb/internal/option"
 	"ferryman/model"
 )
 
@@ -64,9 +66,9 @@ func TestRealTLS(t *testing.T) {
 	c.parameters["management/RequireTls"], c.parameters["data/RequireTls"] = "true", "true"
 	c.place(model.StageActive, 49, 1, 2, sqlID)
 	for _, n := range c.nodes {
-		n.cfg.Extra[keyTLSCA] = filepath.Join(dir, "NDB-Cluster-cert")
-		n.cfg.Extra[keyTLSCert] = filepath.Join(dir, "ndb-api-cert")
-		n.cfg.Extra[keyTLSKey] = filepath.Join(dir, "ndb-api-private-key")
+		n.cfg.Extra[option.KeyTLSCA] = filepath.Join(dir, "NDB-Cluster-cert")
+		n.cfg.Extra[option.KeyTLSCert] = filepath.Join(dir, "ndb-api-cert")
+		n.cfg.Extra[option.KeyTLSKey] = filepath.Join(dir, "ndb-api-private-key")
 	}
 	for _, role := range []string{RoleManagement, RoleData, RoleSQL} {
 		c.startAll(role)
@@ -107,7 +109,7 @@ func TestRealTLS(t *testing.T) {
 
 	c.step("an agent without a certificate finds its nodes running but unobservable")
 	for _, id := range []int{49, 2} {
-		c.nodes[id].cfg.Extra[keyTLSCA] = ""
+		c.nodes[id].cfg.Extra[option.KeyTLSCA] = ""
 		c.reopen(id)
 		if in := c.status(id); !in.Running || in.Healthy || in.Unobservable == "" {
 			t.Errorf("node %d: %+v", id, in)
@@ -136,12 +138,12 @@ func TestRealRollbackOfManagementParameter(t *testing.T) {
 		if len(ids) > 1 {
 			c.launch(49)
 			<-c.nodes[49].exited
-			if in := c.status(49); len(in.Warnings) != 1 || !strings.Contains(in.Warnings[0], cacheDir) {
+			if in := c.status(49); len(in.Warnings) != 1 || !strings.Contains(in.Warnings[0], mgmconfig.CacheDir) {
 				t.Fatalf("got warnings %q, want one that names the repair", in.Warnings)
 			}
 			c.kill(50)
 			for _, id := range ids {
-				must(t, c.nodes[id].Engine.(*managementNode).clearCache())
+				must(t, c.nodes[id].Engine.(*managementNode).cache.ClearCache())
 			}
 		}
 		c.start(ids...)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/dbhooks/ndb/internal/redistribute"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/dbhooks/ndb/internal/sqlrow"
 	"ferryman/internal/wait"
@@ -92,8 +93,8 @@ func TestRealTriggers(t *testing.T) {
 // watchTriggers runs a round of upkeep in which nothing is postponed.
 func (c *realCluster) watchTriggers() {
 	for _, id := range []int{sqlID, otherSQLID} {
-		w := &c.nodes[id].Engine.(*sqlNode).triggers
-		w.readAfter, w.restoreAt = time.Time{}, time.Time{}
+		w := c.nodes[id].Engine.(*sqlNode).keeper
+		w.ReadAfter, w.RestoreAt = time.Time{}, time.Time{}
 		c.publish(id)
 	}
 }
@@ -117,12 +118,12 @@ func (c *realCluster) awaitTriggers(id int, want string) {
 // connections that no health check would end.
 func (c *realCluster) reorganizeUnderWrites() {
 	t, node := c.t, c.nodes[sqlID].Engine.(*sqlNode)
-	orders := table{name: sqlobjects.Name{Schema: "shop", Table: "ördërs"}}
+	orders := redistribute.Table{Name: sqlobjects.Name{Schema: "shop", Table: "ördërs"}}
 	c.setStage(model.StageRedistributing, 1, 2)
 	defer c.setStage(model.StageActive, 1, 2)
 
 	c.step("a table with triggers is not reorganized while the other node's agent is absent")
-	err := node.withTriggersHeld(t.Context(), c.db(), orders.name, func() error { return errors.New("it was") })
+	err := node.reorganizer.WithTriggersHeld(t.Context(), c.db(), orders.Name, func() error { return errors.New("it was") })
 	if !isBlocked(err) || !strings.Contains(err.Error(), "SQL node 58 has not confirmed") {
 		t.Fatal(err)
 	}
@@ -155,12 +156,12 @@ func (c *realCluster) reorganizeUnderWrites() {
 			_ = c.nodes[otherSQLID].Engine.(*sqlNode).Tend(t.Context())
 		}
 	})
-	must(t, node.withTriggersHeld(t.Context(), c.db(), orders.name, func() error {
+	must(t, node.reorganizer.WithTriggersHeld(t.Context(), c.db(), orders.Name, func() error {
 		c.session(client, "LOCK TABLES shop.`ördërs` WRITE", "UNLOCK TABLES") // a hold must give way to this
 		return nil
 	}))
 	for range 3 {
-		c.untilUnblocked(func() error { return node.reorganize(t.Context(), c.db(), orders, 0) })
+		c.untilUnblocked(func() error { return node.reorganizer.Reorganize(t.Context(), c.db(), orders, 0) })
 	}
 	t.Logf("the longest insert took %s", time.Duration(longest.Swap(0)))
 	c.reorganizeBesideTransactions(client, orders)
@@ -175,12 +176,12 @@ func (c *realCluster) reorganizeUnderWrites() {
 	c.expectWarning(otherSQLID, "")
 	must(t, sqlobjects.DropHoldTable(t.Context(), c.db()))
 	for range rows.Load() / 1000 { // a copying ALTER TABLE needs an operation record for each row
-		c.exec("DELETE FROM " + orders.name.String() + " LIMIT 1000")
+		c.exec("DELETE FROM " + orders.Name.String() + " LIMIT 1000")
 	}
 }
 
 // reorganizeBesideTransactions has a client of the other SQL node leave transactions open.
-func (c *realCluster) reorganizeBesideTransactions(client *sql.DB, orders table) {
+func (c *realCluster) reorganizeBesideTransactions(client *sql.DB, orders redistribute.Table) {
 	t, node := c.t, c.nodes[sqlID].Engine.(*sqlNode)
 	read := func(name sqlobjects.Name) *sql.Tx {
 		reader, err := client.BeginTx(t.Context(), nil)
@@ -192,11 +193,11 @@ func (c *realCluster) reorganizeBesideTransactions(client *sql.DB, orders table)
 
 	c.step("a table is not reorganized while a transaction uses it, with or without triggers")
 	c.exec("CREATE TABLE shop.plain (id INT PRIMARY KEY) ENGINE=NDB")
-	for _, name := range []sqlobjects.Name{orders.name, {Schema: "shop", Table: "plain"}} {
+	for _, name := range []sqlobjects.Name{orders.Name, {Schema: "shop", Table: "plain"}} {
 		reader := read(name)
 		var session string
 		must(t, reader.QueryRow("SELECT CONNECTION_ID()").Scan(&session))
-		err := node.withTriggersHeld(t.Context(), c.db(), name, func() error { return errors.New("it was") })
+		err := node.reorganizer.WithTriggersHeld(t.Context(), c.db(), name, func() error { return errors.New("it was") })
 		if !isBlocked(err) || !strings.Contains(err.Error(), "SQL node 58, an open transaction (session "+session+")") {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -206,14 +207,14 @@ func (c *realCluster) reorganizeBesideTransactions(client *sql.DB, orders table)
 	c.step("a transaction that begins during the statement takes only its own node out of service")
 	const timeout = "SELECT @@ndb_schema_dist_lock_wait_timeout"
 	c.untilUnblocked(func() error {
-		return node.withTriggersHeld(t.Context(), c.db(), orders.name, func() error {
-			reader := read(orders.name)
+		return node.reorganizer.WithTriggersHeld(t.Context(), c.db(), orders.Name, func() error {
+			reader := read(orders.Name)
 			defer reader.Rollback()
 			if got := c.session(client, timeout); got != "5" {
 				t.Errorf("the reorganizing node would keep the table locked for %s more seconds", got)
 			}
-			c.exec("ALTER TABLE "+orders.name.String()+" ALGORITHM=INPLACE, REORGANIZE PARTITION",
-				"INSERT INTO "+orders.name.String()+" (id) VALUES (-1)")
+			c.exec("ALTER TABLE "+orders.Name.String()+" ALGORITHM=INPLACE, REORGANIZE PARTITION",
+				"INSERT INTO "+orders.Name.String()+" (id) VALUES (-1)")
 			in := c.awaitStatus(otherSQLID, func(in model.Instance) bool { return !in.Writable })
 			if !in.Healthy || !strings.Contains(in.Reason, "open transaction (session") || !c.status(sqlID).Writable {
 				t.Errorf("the node with the transaction: %+v", in)

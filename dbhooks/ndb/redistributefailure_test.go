@@ -6,23 +6,26 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/redistribute"
 	"ferryman/model"
 )
 
 func TestFailedReorganizationForbidsStops(t *testing.T) {
 	t.Parallel()
-	s := &sqlNode{service: &service{cfg: dbhooks.Config{Dir: t.TempDir()}}}
-	var v snapshot
-	v.topology = &model.Topology{Services: []model.Placement{{ID: 1, Role: RoleData}, {ID: 2, Role: RoleData}}}
+	s := newSQLNode(local.New(product.NDB, dbhooks.Config{Dir: t.TempDir()}))
+	var v local.Snapshot
+	v.Topology = &model.Topology{Services: []model.Placement{{ID: 1, Role: RoleData}, {ID: 2, Role: RoleData}}}
 	describe := func(work *model.Work, needs model.ConfigAction, ready int) model.Instance {
 		in := model.Instance{Work: work, Membership: &model.Membership{Needs: needs}}
-		s.describeFailedAttempt(&in, v, ready)
+		s.reorganizer.DescribeFailedAttempt(&in, v, ready)
 		return in
 	}
 	if in := describe(nil, "", 2); len(in.Warnings)+len(in.Blockers) > 0 {
 		t.Errorf("without a record: %+v", in)
 	}
-	must(t, s.writeRecord(attemptFile, attempt{TableID: 7, Failure: "cannot reorganize table t"}))
+	must(t, s.WriteRecord(redistribute.AttemptFile, redistribute.Attempt{TableID: 7, Failure: "cannot reorganize table t"}))
 	if in := describe(&model.Work{}, "", 2); len(in.Warnings)+len(in.Blockers) > 0 {
 		t.Errorf("during the attempt: %+v", in)
 	}
@@ -34,8 +37,8 @@ func TestFailedReorganizationForbidsStops(t *testing.T) {
 	if in := describe(nil, model.NeedsRestart, 1); len(in.Warnings) != 1 || len(in.Blockers) > 0 {
 		t.Errorf("while a data node's replacement needs this node's restart: %+v", in)
 	}
-	must(t, s.writeFile(riskAcceptedFile, nil))
-	if in := describe(nil, "", 2); len(in.Warnings) != 1 || len(in.Blockers) > 0 || s.checkLastAttempt([]table{{id: 7}}) == nil {
+	must(t, s.WriteFile(redistribute.RiskAcceptedFile, nil))
+	if in := describe(nil, "", 2); len(in.Warnings) != 1 || len(in.Blockers) > 0 || s.reorganizer.CheckLastAttempt([]redistribute.Table{{ID: 7}}) == nil {
 		t.Errorf("once the risk is accepted, nodes may stop but the statement must not be repeated: %+v", in)
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
@@ -24,21 +27,21 @@ func TestProgramsAreFoundInEveryLayout(t *testing.T) {
 		"package":         {files: []string{"usr/sbin/ndb_mgmd", "usr/bin/ndb_config"}, link: true, want: "/usr/sbin/ndb_mgmd"},
 		"a wrong tarball": {files: []string{"home/source/README"}, want: "has no program"},
 	} {
-		c := newFakeCluster(t, productNDB, 49)
+		c := newFakeCluster(t, product.NDB, 49)
 		c.create("home/.keep", "")
 		for _, file := range tc.files {
 			c.create(file, "#!/bin/sh\necho MySQL distrib mysql-9.7.3 ndb-9.7.3\n")
 		}
 		if tc.link {
-			must(t, os.Symlink(c.path("usr/bin"), c.path("home/bin")))
+			must(t, os.Symlink(c.Path("usr/bin"), c.Path("home/bin")))
 		}
-		got, err := c.service.server(c.path("home"))
+		got, err := c.Service.Programs.Server(c.Path("home"))
 		if !strings.HasPrefix(tc.want, "/") {
 			expectError(t, err, tc.want)
 			continue
 		}
-		version, versionErr := ReleaseVersion(t.Context(), c.path("home"))
-		if got != c.cfg.Dir+tc.want || version != "9.7.3" {
+		version, versionErr := ReleaseVersion(t.Context(), c.Path("home"))
+		if got != c.Cfg.Dir+tc.want || version != "9.7.3" {
 			t.Errorf("%s: got %q (%v) of version %q (%v), want %s", name, got, err, version, versionErr, tc.want)
 		}
 	}
@@ -47,22 +50,22 @@ func TestProgramsAreFoundInEveryLayout(t *testing.T) {
 func TestMissingToolsAreReported(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
-		product  product
+		product  product.Product
 		id       int
 		programs []string
 		want     string
 	}{
-		{productNDB, 1, []string{"ndbmtd", "ndb_config"}, "ndbinfo_select_all"},
-		{productRonDB, 49, []string{"ndb_mgmd", "ndb_config"}, "ndb_mgm"},
+		{product.NDB, 1, []string{"ndbmtd", "ndb_config"}, "ndbinfo_select_all"},
+		{product.RonDB, 49, []string{"ndb_mgmd", "ndb_config"}, "ndb_mgm"},
 	} {
 		c := newFakeCluster(t, tc.product, tc.id)
 		home := c.release("9.7.2", tc.programs...)
 		result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{Version: "9.7.2", Home: home})
 		must(t, err)
-		expectError(t, blocked(result.Blockers...), "has no program bin/"+tc.want)
+		expectError(t, local.Blocked(result.Blockers...), "has no program bin/"+tc.want)
 
-		must(t, c.writeRecord(launchFile, launch{Home: home}))
-		must(t, os.Remove(c.path(dbhooks.ClusterInfoFile)))
-		expectError(t, blocked(c.status().Adoption.Wrong...), "has no program bin/"+tc.want)
+		must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{Home: home}))
+		must(t, os.Remove(c.Path(dbhooks.ClusterInfoFile)))
+		expectError(t, local.Blocked(c.status().Adoption.Wrong...), "has no program bin/"+tc.want)
 	}
 }

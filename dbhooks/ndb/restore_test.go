@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/backup"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
-	"ferryman/internal/host/child"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
+	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/model"
 )
 
@@ -36,8 +36,8 @@ func tableLine(kind, database, name string) string {
 func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 	t.Parallel()
 	orders := tableLine("UserTable", "shop", "orders")
-	interrupted := func(c *fakeCluster, phase loadPhase, mode mgm.State) {
-		must(c.t, c.writeRecord(loadFile, loadRecord{Restore: 5, Phase: phase, API: 255}))
+	interrupted := func(c *fakeCluster, phase backup.LoadPhase, mode mgm.State) {
+		must(c.t, c.WriteRecord(backup.LoadFile, backup.LoadRecord{Restore: 5, Phase: phase, API: 255}))
 		c.create("tables", orders)
 		for id := 1; id <= 4; id++ {
 			c.setState(id, mode)
@@ -63,25 +63,25 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 		},
 		"an unreadable table list": {prepare: func(c *fakeCluster) { c.create("system", "?\n") }, err: "no system table"},
 		"too little memory": {
-			prepare: func(c *fakeCluster) { c.create("backup/"+summaryName, `{"memory":1000000}`) },
+			prepare: func(c *fakeCluster) { c.create("backup/"+backup.SummaryName, `{"memory":1000000}`) },
 			err:     "raise DataMemory", final: true,
 		},
 		"a load that fails": {
 			prepare: func(c *fakeCluster) { c.create("full", "") }, log: "schema rows drop", err: "827", final: true,
 		},
 		"a table that was created at the last moment": {
-			prepare: func(c *fakeCluster) { interrupted(c, loadEntering, mgm.SingleUser) }, err: "shop.orders", final: true,
+			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadEntering, mgm.SingleUser) }, err: "shop.orders", final: true,
 		},
 		"an interrupted load": {
-			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.SingleUser) },
+			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadRunning, mgm.SingleUser) },
 			log:     "drop schema rows rows indexes",
 		},
 		"an interrupted load that clients could use": {
-			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.Started) },
+			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadRunning, mgm.Started) },
 			err:     "single user mode ended", final: true,
 		},
 		"single user mode on only some nodes": {
-			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.SingleUser); c.setState(3, mgm.Started) },
+			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadRunning, mgm.SingleUser); c.setState(3, mgm.Started) },
 			err:     "single user mode ended", final: true,
 		},
 		"the only free API slot is inactive": {
@@ -90,24 +90,24 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 		},
 		"a data node that is starting": {prepare: func(c *fakeCluster) { c.setState(3, mgm.Starting) }, err: "is starting"},
 		"no contact with the data nodes after the load": {
-			prepare: func(c *fakeCluster) { interrupted(c, loadLeaving, mgm.NoContact) }, err: "no data node is running",
+			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadLeaving, mgm.NoContact) }, err: "no data node is running",
 		},
 		"the record of another cluster's restore": {
 			prepare: func(c *fakeCluster) {
-				must(c.t, c.writeRecord(loadFile, loadRecord{Restore: 5, Phase: loadFinished}))
-				job := dbhooks.BackupJob{Restore: 5, Dir: c.path("backup"), Home: c.path("release")}
+				must(c.t, c.WriteRecord(backup.LoadFile, backup.LoadRecord{Restore: 5, Phase: backup.LoadFinished}))
+				job := dbhooks.BackupJob{Restore: 5, Dir: c.Path("backup"), Home: c.Path("release")}
 				must(c.t, c.engine.(*dataNode).BeforeDownload(c.t.Context(), job))
 			},
 			log: "schema rows rows indexes",
 		},
-		"an interruption after the load": {prepare: func(c *fakeCluster) { interrupted(c, loadLeaving, mgm.SingleUser) }},
+		"an interruption after the load": {prepare: func(c *fakeCluster) { interrupted(c, backup.LoadLeaving, mgm.SingleUser) }},
 	} {
-		c := newFakeCluster(t, productNDB, 1)
+		c := newFakeCluster(t, product.NDB, 1)
 		c.server.Update(func(s *fake.State) {
 			s.Nodes = append(s.Nodes, mgm.Node{ID: 255, Type: mgm.API, State: mgm.NoContact})
 		})
 		system := tableLine("SystemTable", "sys", "SYSTAB_0") + tableLine("UserTable", "mysql", "NDB$BLOB_4_3")
-		for _, name := range systemTables {
+		for _, name := range ndbinfo.SystemTables {
 			system += tableLine("UserTable", "mysql", name)
 		}
 		for name, content := range map[string]string{
@@ -116,13 +116,13 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 			c.create(name, content)
 		}
 		for name, script := range fakeTools {
-			c.create("release/bin/"+name, fmt.Sprintf("#!/bin/sh\ncd '%s'\n%s\n", c.cfg.Dir, script))
+			c.create("release/bin/"+name, fmt.Sprintf("#!/bin/sh\ncd '%s'\n%s\n", c.Cfg.Dir, script))
 		}
 		tt.prepare(c)
-		job := dbhooks.BackupJob{Restore: 5, Dir: c.path("backup"), Home: c.path("release")}
+		job := dbhooks.BackupJob{Restore: 5, Dir: c.Path("backup"), Home: c.Path("release")}
 		for attempt := 1; attempt <= 2; attempt++ { // the second must change nothing
 			_, err := c.engine.(*dataNode).InstallSnapshot(t.Context(), job)
-			log, _ := os.ReadFile(c.path("log"))
+			log, _ := os.ReadFile(c.Path("log"))
 			if got := strings.Join(strings.Fields(string(log)), " "); got != tt.log || (err == nil) != (tt.err == "") ||
 				!strings.Contains(fmt.Sprint(err), tt.err) || errors.Is(err, model.ErrInvalid) != tt.final {
 				t.Errorf("%s, attempt %d: ran %q with error %v; want %q and %q", name, attempt, got, err, tt.log, tt.err)
@@ -143,37 +143,22 @@ func FuzzDictionaryListsEveryTable(f *testing.F) {
 		if database == "mysql" || strings.Contains(name+database, "NDB$BLOB_") {
 			return
 		}
-		if len(parseDictionary(tableLine("UserTable", database, name)).userTables()) == 0 {
+		if len(ndbinfo.ParseDictionary(tableLine("UserTable", database, name)).UserTables()) == 0 {
 			t.Errorf("table %q.%q is overlooked", database, name)
-		}
-	})
-}
-
-func TestBackupIsSentAtALimitedRate(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		var out child.Tail
-		w, began := &pacedWriter{ctx: t.Context(), to: &out, rate: 1 << 20}, time.Now()
-		for range 320 {
-			_, err := w.Write(make([]byte, 32<<10))
-			must(t, err)
-		}
-		if took := time.Since(began).Round(time.Second); took != 10*time.Second {
-			t.Errorf("10 MiB took %s at 1 MiB per second", took)
 		}
 	})
 }
 
 func TestVerificationOfRonDBRespectsItsMemory(t *testing.T) {
 	t.Parallel()
-	limits := productRonDB.planScratch(params{"MaxNoOfTables": "9000", "MaxNoOfTriggers": "0"}).parameters
-	if limits["maxnooftables"] != "9000" || limits["maxnooftriggers"] != automaticLimits["maxnooftriggers"] {
+	limits := backup.PlanScratch(product.RonDB, params{"MaxNoOfTables": "9000", "MaxNoOfTriggers": "0"}).Parameters
+	if limits["maxnooftables"] != "9000" || limits["maxnooftriggers"] != backup.AutomaticLimits["maxnooftriggers"] {
 		t.Errorf("got %v, want the cluster's own limits, or else RonDB's", limits)
 	}
-	c := newFakeCluster(t, productRonDB, 1)
+	c := newFakeCluster(t, product.RonDB, 1)
 	c.create("backup/node-1/BACKUP-9/a", "")
 	d := c.engine.(*dataNode)
-	d.hostMemory = func(int) (total, available model.Bytes) { return 64 << 30, 1500 << 20 }
-	job := dbhooks.BackupJob{Dir: c.path("backup"), Home: c.release("24.10.15", "ndb_restore")}
+	d.memory.HostMemory = func(int) (total, available model.Bytes) { return 64 << 30, 1500 << 20 }
+	job := dbhooks.BackupJob{Dir: c.Path("backup"), Home: c.release("24.10.15", "ndb_restore")}
 	expectError(t, d.CheckSnapshot(t.Context(), job), "TotalMemoryConfig")
 }

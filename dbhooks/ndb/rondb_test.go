@@ -8,15 +8,47 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/binaries"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/dbhooks/ndb/internal/mgmconfig"
+	"ferryman/dbhooks/ndb/internal/option"
+	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
+const handmadeRonDB = `[ndbd default]
+NoOfReplicas=3
+[ndbd]
+NodeId=1
+HostName=127.0.0.1
+[ndbd]
+NodeId=2
+HostName=127.0.0.2
+[ndbd]
+NodeId=3
+NodeActive=false
+[ndb_mgmd]
+NodeId=49
+HostName=127.0.0.1
+[ndb_mgmd]
+NodeId=66
+NodeActive=no
+[mysqld]
+NodeId=57
+[mysqld]
+NodeId=58
+[api]
+NodeId=600
+NodeActive=0
+`
+
 // newFakeRonDB returns the management node of a node group whose third replica is inactive.
 func newFakeRonDB(t *testing.T) *fakeCluster {
-	c := newFakeCluster(t, productRonDB, 49)
+	c := newFakeCluster(t, product.RonDB, 49)
 	c.server.Update(func(s *fake.State) {
 		s.Nodes = slices.DeleteFunc(s.Nodes, func(n mgm.Node) bool { return n.ID == 4 })
 		s.RonDB, s.Inactive[3], s.Nodes[2].State = true, true, mgm.NoContact
@@ -26,12 +58,12 @@ func newFakeRonDB(t *testing.T) *fakeCluster {
 	c.server.Update(func(s *fake.State) { s.Hostnames[1] = "127.0.0.9" })
 	c.placeThird("")
 	c.create("release/bin/ndb_mgm", fake.ClientScript)
-	must(t, c.writeRecord(launchFile, launch{ID: 49, Version: "24.10.1", Home: c.path("release")}))
-	v, err := c.snapshot()
+	must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{ID: 49, Version: "24.10.1", Home: c.Path("release")}))
+	v, err := c.Snapshot()
 	must(t, err)
-	_, text, err := c.engine.(*managementNode).desiredConfig(v)
+	_, text, err := c.engine.(*managementNode).DesiredConfig(v)
 	must(t, err)
-	must(t, c.writeFile(configFile, text))
+	must(t, c.WriteFile(mgmconfig.ConfigFile, text))
 	return c
 }
 
@@ -119,7 +151,7 @@ func TestInterruptedActivationIsCompleted(t *testing.T) {
 			_, err := c.configure()
 			must(t, err)
 			if tc.byHand {
-				_, err := run(t.Context(), c.path("release/bin/ndb_mgm"), "--ndb-connectstring="+c.server.Addr(),
+				_, err := binaries.Run(t.Context(), c.Path("release/bin/ndb_mgm"), "--ndb-connectstring="+c.server.Addr(),
 					"--execute=3 DEACTIVATE")
 				must(t, err)
 			}
@@ -146,9 +178,9 @@ func TestActivationChangesNoConnection(t *testing.T) {
 	for name, file := range map[string]string{
 		"new": "", "dynamic ports": fmt.Sprintf(adopted, ""), "fixed port": fmt.Sprintf(adopted, "ServerPort=7\n"),
 	} {
-		c := newFakeCluster(t, productRonDB, 49)
+		c := newFakeCluster(t, product.RonDB, 49)
 		if file != "" {
-			c.create(adoptedFile, file)
+			c.create(mgmconfig.AdoptedFile, file)
 		}
 		topology := model.Topology{Created: true, Services: []model.Placement{placement(49, "m:1186")}}
 		activate := func(since uint64, ids ...int) *configini.Config {
@@ -157,7 +189,7 @@ func TestActivationChangesNoConnection(t *testing.T) {
 					ID: id, Role: RoleData, Group: fmt.Sprint((id - 1) / 3), Address: fmt.Sprintf("n%d:2202", id), Since: since,
 				})
 			}
-			config, err := c.generate(&topology, nil)
+			config, err := newManagementNode(c.Service).Generate(&topology, nil)
 			must(t, err)
 			return config
 		}
@@ -172,7 +204,7 @@ func TestActivationChangesNoConnection(t *testing.T) {
 // newHandmadeRonDB returns a node of a running cluster without a topology. The cluster has inactive
 // nodes of every type, and an API slot with a high ID.
 func newHandmadeRonDB(t *testing.T, id int) *fakeCluster {
-	c := newFakeCluster(t, productRonDB, id)
+	c := newFakeCluster(t, product.RonDB, id)
 	c.server.Update(func(s *fake.State) {
 		s.Nodes = slices.DeleteFunc(s.Nodes, func(n mgm.Node) bool { return n.ID == 4 })
 		s.Nodes[2].State = mgm.NoContact
@@ -186,40 +218,14 @@ func newHandmadeRonDB(t *testing.T, id int) *fakeCluster {
 	c.create("config.ini", handmadeRonDB)
 	c.create("release/bin/ndb_mgm", fake.ClientScript)
 	home := c.release("21.04.16", "ndb_config", "ndbinfo_select_all")
-	c.cfg.Extra[keyConfigFile], c.cfg.Extra[keyConnect] = c.path("config.ini"), c.server.Addr()
-	must(t, c.writeRecord(launchFile, launch{Home: home}))
-	must(t, os.Remove(c.path(dbhooks.ClusterInfoFile)))
+	c.Cfg.Extra[option.KeyConfigFile], c.Cfg.Extra[option.KeyConnect] = c.Path("config.ini"), c.server.Addr()
+	must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{Home: home}))
+	must(t, os.Remove(c.Path(dbhooks.ClusterInfoFile)))
 	c.topology.Adopted = true
 	c.topology.Services = slices.DeleteFunc(c.topology.Services,
 		func(p model.Placement) bool { return p.ID == 3 || p.ID == 4 })
 	return c
 }
-
-const handmadeRonDB = `[ndbd default]
-NoOfReplicas=3
-[ndbd]
-NodeId=1
-HostName=127.0.0.1
-[ndbd]
-NodeId=2
-HostName=127.0.0.2
-[ndbd]
-NodeId=3
-NodeActive=false
-[ndb_mgmd]
-NodeId=49
-HostName=127.0.0.1
-[ndb_mgmd]
-NodeId=66
-NodeActive=no
-[mysqld]
-NodeId=57
-[mysqld]
-NodeId=58
-[api]
-NodeId=600
-NodeActive=0
-`
 
 func TestInactiveNodesDoNotBlockDataNodes(t *testing.T) {
 	t.Parallel()
@@ -246,26 +252,26 @@ func TestInactiveNodesDoNotBlockManagementNodes(t *testing.T) {
 		t.Errorf("the only unused slot is inactive: %s", wrong)
 	}
 	c.create("config.ini", strings.Replace(handmadeRonDB, "NodeActive=no", "", 1))
-	expectError(t, blocked(c.status().Adoption.Wrong...), "node 66 has another value of NodeActive")
+	expectError(t, local.Blocked(c.status().Adoption.Wrong...), "node 66 has another value of NodeActive")
 
-	c.create(adoptedFile, handmadeRonDB)
-	c.create(configFile, "")
-	must(t, c.writeRecord(launchFile, launch{ID: 49, Home: c.path("release")}))
+	c.create(mgmconfig.AdoptedFile, handmadeRonDB)
+	c.create(mgmconfig.ConfigFile, "")
+	must(t, c.WriteRecord(workdir.LaunchFile, local.Launch{ID: 49, Home: c.Path("release")}))
 	c.placeThird("192.0.2.7")
 	_, err := c.configure()
 	must(t, err)
 	c.expectThird("192.0.2.7")
-	v, err := c.snapshot()
+	v, err := c.Snapshot()
 	must(t, err)
 	m := c.engine.(*managementNode)
-	config, _, err := m.desiredConfig(v)
+	config, _, err := m.DesiredConfig(v)
 	must(t, err)
 	for id, kind := range map[int]configini.Kind{66: configini.Management, 600: configini.API} {
 		if n, _ := config.Node(id); n.Kind != kind || config.Active(n) {
 			t.Errorf("node %d has become %+v", id, n)
 		}
 	}
-	if !m.loadedCurrentManagementNodes(v) {
+	if !m.cache.LoadedCurrentManagementNodes(v) {
 		t.Error("a restart would discard the configuration cache")
 	}
 }

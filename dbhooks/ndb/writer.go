@@ -9,6 +9,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"ferryman/dbhooks/ndb/internal/sqlrow"
+	"ferryman/dbhooks/ndb/internal/sqlserver"
 	"ferryman/internal/wait"
 )
 
@@ -32,7 +33,7 @@ func NewWriter(addrs func() []string, user, password string) *Writer {
 }
 
 func openDB(addr, user, password string) (*sql.DB, error) {
-	config := driverConfig(addr, user, password)
+	config := sqlserver.DriverConfig(addr, user, password)
 	config.InterpolateParams, config.Timeout = true, time.Second
 	connector, err := mysql.NewConnector(config)
 	if err != nil {

@@ -23,6 +23,9 @@ const pg = "dbhooks/postgres/internal/"
 // rd is the parent folder of the Redis engine's packages.
 const rd = "dbhooks/redis/internal/"
 
+// nd is the parent folder of the NDB engine's packages.
+const nd = "dbhooks/ndb/internal/"
+
 // cmd is the parent folder of the command line's packages.
 const cmd = "cmd/agent/internal/"
 
@@ -85,9 +88,100 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/sqlobjects", []string{"dbhooks/ndb/internal/sqlrow", "internal/wait"}},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/text/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
+	{nd + "fsutil", []string{"model"}},
+	{nd + "ndbinfo", []string{nd + "mgm", nd + "sqlobjects", nd + "sqlrow"}},
+	{nd + "product", []string{"model", nd + "configini", nd + "mgm"}},
+	{nd + "serverlog", nil},
+	{nd + "option", []string{"model", nd + "configini", nd + "product"}},
+	{nd + "workdir", []string{"model", "dbhooks", nd + "option", nd + "product"}},
+	{nd + "binaries", []string{"dbhooks", nd + "catalog", nd + "product", nd + "workdir"}},
+	{nd + "cluster", []string{nd + "mgm", nd + "option", nd + "workdir"}},
+	{nd + "process", []string{
+		nd + "binaries", nd + "fsutil", nd + "option", nd + "product", nd + "workdir", "internal/wait",
+	}},
+	{nd + "sandbox", []string{nd + "binaries"}},
+	{nd + "local", []string{
+		"model", "dbhooks", "dbhooks/internal/certchain", nd + "binaries", nd + "catalog", nd + "cluster",
+		nd + "configini", nd + "fsutil", nd + "mgm", nd + "ndbinfo", nd + "option", nd + "process",
+		nd + "product", nd + "workdir", "internal/engines/engine", "internal/engines/handback",
+	}},
+	{nd + "datanode", []string{
+		"model", nd + "cluster", nd + "configini", nd + "fsutil", nd + "local", nd + "mgm", nd + "option",
+		nd + "product",
+	}},
+	{nd + "mgmconfig", []string{
+		"model", nd + "cluster", nd + "configini", nd + "fsutil", nd + "local", nd + "mgm", nd + "option",
+		nd + "product",
+	}},
+	{nd + "rest", []string{
+		"model", "dbhooks", nd + "binaries", nd + "cluster", nd + "local", nd + "product", nd + "workdir",
+		"internal/engines/handback",
+	}},
+	{nd + "sqlserver", []string{
+		"model", nd + "binaries", nd + "fsutil", nd + "local", nd + "option", nd + "product", nd + "sqlobjects",
+		nd + "sqlrow", "internal/wait",
+	}},
+	{nd + "datahost", []string{
+		"model", nd + "binaries", nd + "cluster", nd + "configini", nd + "datanode", nd + "fsutil", nd + "local",
+		nd + "ndbinfo", nd + "option", nd + "product", nd + "sandbox",
+	}},
+	{nd + "mgmreload", []string{
+		"model", nd + "binaries", nd + "cluster", nd + "configini", nd + "fsutil", nd + "local", nd + "mgm",
+		nd + "mgmconfig", nd + "option", nd + "product",
+	}},
+	{nd + "mgmstart", []string{
+		"dbhooks", nd + "cluster", nd + "configini", nd + "local", nd + "mgmconfig", "internal/engines/handback",
+	}},
+	{nd + "sqlshare", []string{
+		"model", nd + "cluster", nd + "fsutil", nd + "local", nd + "mgm", nd + "ndbinfo", nd + "option",
+		nd + "product", nd + "sqlobjects", nd + "sqlrow", nd + "sqlserver", "internal/wait",
+	}},
+	{nd + "backup", []string{
+		"model", "dbhooks", nd + "binaries", nd + "cluster", nd + "configini", nd + "datahost", nd + "datanode",
+		nd + "fsutil", nd + "local", nd + "mgm", nd + "ndbinfo", nd + "product", nd + "sqlobjects",
+		"internal/wait",
+	}},
+	{nd + "datafailure", []string{
+		nd + "datahost", nd + "datanode", nd + "local", nd + "product", nd + "sandbox", nd + "serverlog",
+	}},
+	{nd + "datastop", []string{
+		"model", nd + "cluster", nd + "configini", nd + "datahost", nd + "datanode", nd + "local", nd + "mgm",
+		nd + "ndbinfo", nd + "process", nd + "product",
+	}},
+	{nd + "mgmmonitor", []string{
+		"model", nd + "cluster", nd + "fsutil", nd + "local", nd + "mgm", nd + "mgmconfig", nd + "mgmstart",
+		nd + "ndbinfo", nd + "option", nd + "process", nd + "product", nd + "serverlog",
+	}},
+	{nd + "redistribute", []string{
+		"model", nd + "fsutil", nd + "local", nd + "mgm", nd + "ndbinfo", nd + "product", nd + "sqlobjects",
+		nd + "sqlrow", nd + "sqlserver", nd + "sqlshare", "internal/wait",
+	}},
+	{nd + "sqlstart", []string{
+		"model", "dbhooks", nd + "binaries", nd + "cluster", nd + "configini", nd + "fsutil", nd + "local",
+		nd + "mgm", nd + "option", nd + "product", nd + "sqlrow", nd + "sqlserver", nd + "sqlshare",
+		nd + "workdir", "internal/engines/handback", "internal/wait",
+	}},
+	{nd + "datastart", []string{
+		"model", "dbhooks", nd + "cluster", nd + "datafailure", nd + "datahost", nd + "datanode", nd + "fsutil",
+		nd + "local", nd + "mgm", nd + "mgmconfig", nd + "process", nd + "product", nd + "workdir",
+		"internal/engines/handback",
+	}},
+	{nd + "sqlmonitor", []string{
+		"model", nd + "binaries", nd + "cluster", nd + "configini", nd + "fsutil", nd + "local", nd + "mgm",
+		nd + "ndbinfo", nd + "option", nd + "product", nd + "redistribute", nd + "sqlobjects", nd + "sqlrow",
+		nd + "sqlserver", nd + "sqlshare", nd + "sqlstart",
+	}},
+	{nd + "datamonitor", []string{
+		"model", nd + "cluster", nd + "datafailure", nd + "datahost", nd + "datanode", nd + "datastart",
+		nd + "datastop", nd + "fsutil", nd + "local", nd + "mgm", nd + "ndbinfo", nd + "product",
+	}},
 	{"dbhooks/ndb", []string{
-		"model", "dbhooks", "dbhooks/internal/certchain", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
-		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "dbhooks/ndb/internal/sqlrow", "internal/engines/engine", "internal/engines/handback", "internal/wait",
+		"model", "dbhooks", nd + "backup", nd + "binaries", nd + "configini", nd + "datafailure", nd + "datahost",
+		nd + "datamonitor", nd + "datanode", nd + "datastart", nd + "datastop", nd + "fsutil", nd + "local",
+		nd + "mgmconfig", nd + "mgmmonitor", nd + "mgmreload", nd + "mgmstart", nd + "option", nd + "product",
+		nd + "redistribute", nd + "rest", nd + "sandbox", nd + "serverlog", nd + "sqlmonitor", nd + "sqlrow",
+		nd + "sqlserver", nd + "sqlshare", nd + "sqlstart", nd + "workdir", "internal/engines/engine",
+		"internal/engines/handback", "internal/wait",
 	}},
 	{pg + "testfiles", nil},
 	{pg + "fsutil", []string{"model"}},
@@ -532,7 +626,7 @@ var modules = map[string][]string{
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
 	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
-	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb", "dbhooks/ndb/internal/sqlrow"},
+	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb", nd + "sqlrow", nd + "sqlserver"},
 	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
 	"github.com/godbus/dbus/v5":                 {"systemd"},
 	"github.com/google/renameio/v2":             {"internal/host/atomicfile"},
