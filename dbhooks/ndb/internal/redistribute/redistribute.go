@@ -220,18 +220,23 @@ func (s *Reorganizer) moveRows(ctx context.Context, conn *sql.Conn, t Table) err
 		return failure
 	}
 	if warnings, err := sqlrow.Query(ctx, conn, "SHOW WARNINGS"); err == nil && wasTurnedAway(number, warnings) {
+		if number == erLockWaitTimeout {
+			failure = fmt.Errorf("%w; look for an open transaction on this SQL node%s", failure,
+				sqlobjects.SessionUsing(ctx, conn, t.Name))
+		}
 		return local.Blocked(errors.Join(failure, fsutil.RemoveIfExists(s.Path(AttemptFile))).Error())
 	}
 	record.Failure = failure.Error()
 	return errors.Join(failure, s.WriteRecord(AttemptFile, record))
 }
 
+const erLockWaitTimeout, erLockDeadlock, erAlterNotSupported = 1205, 1213, 1846
+
 var ndbErrorCode = regexp.MustCompile(`Got (?:temporary )?error (\d+) `)
 
 // wasTurnedAway reports whether an ALTER TABLE failed before NDB created any partition. MySQL's
 // error number does not show that: a timeout on a row lock halfway through is 1205 too.
 func wasTurnedAway(number int, warnings []ndbinfo.Row) bool {
-	const erLockWaitTimeout, erLockDeadlock, erAlterNotSupported = 1205, 1213, 1846
 	// NDB is busy with another schema change, a node restart, a backup, or too many schema changes.
 	busy := []string{"701", "711", "762", "780"}
 	early := slices.Contains([]int{erLockWaitTimeout, erLockDeadlock, sqlserver.ErOptionPreventsStatement, erAlterNotSupported}, number)

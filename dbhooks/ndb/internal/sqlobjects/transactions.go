@@ -35,14 +35,14 @@ func FindTransaction(ctx context.Context, db *sql.DB, name Name) (found string, 
 
 // SessionUsing returns " (session ID)" for the oldest session whose transaction has a table open.
 // It returns "" if there is none, or if the Performance Schema is off.
-func SessionUsing(ctx context.Context, db *sql.DB, name Name) string {
-	var id string
-	if db.QueryRowContext(ctx, "SELECT processlist_id FROM performance_schema.metadata_locks "+
+func SessionUsing(ctx context.Context, db sqlrow.Querier, name Name) string {
+	rows, _ := sqlrow.Query(ctx, db, "SELECT processlist_id FROM performance_schema.metadata_locks "+
 		"JOIN performance_schema.threads ON thread_id = owner_thread_id WHERE object_type = 'TABLE' "+
 		"AND object_schema = ? AND object_name = ? AND lock_status = 'GRANTED' AND processlist_id IS NOT NULL "+
 		"AND lock_type IN ('SHARED_READ', 'SHARED_WRITE', 'SHARED_READ_ONLY') ORDER BY processlist_time DESC LIMIT 1",
-		name.Schema, name.Table).Scan(&id) != nil {
+		name.Schema, name.Table)
+	if len(rows) == 0 {
 		return ""
 	}
-	return " (session " + id + ")"
+	return " (session " + rows[0]["processlist_id"] + ")"
 }
