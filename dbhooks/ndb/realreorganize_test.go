@@ -63,6 +63,7 @@ func (c *realCluster) failToReorganize() {
 	c.step("a reorganization that could not begin is retried")
 	tables, err := node.reorganizer.ListTables(t.Context(), db)
 	must(t, err)
+	tables = slices.DeleteFunc(tables, func(t redistribute.Table) bool { return t.Name.Schema != "ondisk" })
 	reader, err := db.Begin()
 	must(t, err)
 	_, err = sqlrow.Query(t.Context(), reader, "SELECT id FROM ondisk.a LIMIT 1")
