@@ -182,6 +182,11 @@ func TestFailoverFenceProof(t *testing.T) {
 		{"refused after a fence from before the failover", earlier, moves(fence), "n1 is not fenced, and its lease may not have expired"},
 		{"lease expiry is refused if there is no lease", editFailover(manual, func(f *model.Failover) { f.Dead = false }), moves(expired), "n1 is not fenced, and its lease may not have expired"},
 		{"refused without a failover", enforced(t), moves(expired), "no failover is waiting for that"},
+		{"refused by the expiry of a lease that no guard enforces", func() model.State {
+			s := failingOver(t, enforced(t))
+			s.Primary.Lease = &model.Lease{Length: 5 * second, Longest: 5 * second}
+			return s
+		}(), moves(expired), "is not fenced"},
 		{"refused a second time", leaseExpiredFailover(t, enforced(t)), moves(expired), "no failover is waiting for that"},
 	})
 	t.Run("the evidence is recorded", func(t *testing.T) {
