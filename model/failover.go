@@ -52,10 +52,17 @@ type Failover struct {
 type Held struct {
 	Node NodeID
 	Result
-	// Rank orders histories: 3 is one that the old primary started but could not report before it
-	// failed, 2 is its recorded history, 1 is the previous one, and 0 is any other.
+	// Rank orders histories. It is one of the Rank constants.
 	Rank int
 }
+
+// The values of Held.Rank, lowest first.
+const (
+	RankOther      = iota // an older or unknown history, or none
+	RankPrevious          // the history before the old primary's
+	RankCurrent           // the old primary's recorded history
+	RankUnreported        // a history that it started, but could not report before it failed
+)
 
 // Survey returns the positions reported in the current failover, most advanced first. Positions are
 // comparable only within one history.
@@ -82,16 +89,16 @@ func (s State) Survey() []Held {
 		switch {
 		case h.History == "":
 		case h.History == s.Primary.History:
-			h.Rank = 2
+			h.Rank = RankCurrent
 		case h.History == s.Primary.Before:
-			h.Rank = 1
+			h.Rank = RankPrevious
 		}
 		all = append(slices.DeleteFunc(all, func(o Held) bool { return o.Node == h.Node }), h)
 	}
 	begun := s.unrecordedHistory(all)
 	for i := range all {
 		if begun != "" && all[i].History == begun {
-			all[i].Rank = 3
+			all[i].Rank = RankUnreported
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Held) int {
@@ -104,7 +111,7 @@ func (s State) Survey() []Held {
 // primary failed before it was recorded. Otherwise, and always before FormatKeys, it returns "".
 func (s State) unrecordedHistory(survey []Held) string {
 	for _, h := range survey {
-		if h.Node == s.Failover.From && h.Rank == 0 && s.Order(h.History) == 0 && s.promoting() && s.Format >= FormatKeys {
+		if h.Node == s.Failover.From && h.Rank == RankOther && s.Order(h.History) == 0 && s.promoting() && s.Format >= FormatKeys {
 			return h.History
 		}
 	}
@@ -234,7 +241,7 @@ func (s State) promoting() bool {
 func (s State) stranded(h Held, survey []Held) bool {
 	holders, sound := s.Holders(), 0
 	for _, o := range survey {
-		if slices.Contains(holders, o.Node) && o.Rank > 0 && len(o.Blockers) == 0 {
+		if slices.Contains(holders, o.Node) && o.Rank > RankOther && len(o.Blockers) == 0 {
 			sound++
 		}
 	}
@@ -243,9 +250,9 @@ func (s State) stranded(h Held, survey []Held) bool {
 	}
 	// A primary that was chosen but never became writable is still on the previous history. If no
 	// synchronous replica count is recorded, every holder must report to cover all writes.
-	neverWrote := s.Format >= FormatControls && h.Rank == 1 && s.Primary.History == "" &&
+	neverWrote := s.Format >= FormatControls && h.Rank == RankPrevious && s.Primary.History == "" &&
 		(s.Required() > 0 || sound == len(holders))
-	if h.Rank != 2 && !neverWrote {
+	if h.Rank != RankCurrent && !neverWrote {
 		return false
 	}
 	// Count the starts since the last promotion. Even after a successful start, the server may have
@@ -296,23 +303,23 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			}
 		}
 	}
-	coversOld := best.Node == s.Failover.From || s.Format >= FormatCauses && best.Rank > 0 &&
+	coversOld := best.Node == s.Failover.From || s.Format >= FormatCauses && best.Rank > RankOther &&
 		slices.ContainsFunc(survey[i:], func(h Held) bool {
 			return h.Node == s.Failover.From && h.History == best.History && len(h.Blockers) == 0
 		})
 	switch {
 	case coversOld && alike == len(holders) && s.Format >= FormatOperations:
 		return "" // whatever the old primary has lost, no other copy has it
-	case best.Rank == 0:
+	case best.Rank == RankOther:
 		return fmt.Sprintf("%s has data from %s, but the primary was writing on %s",
 			name(best), HistoryText(best.History), HistoryText(cmp.Or(s.Primary.History, s.Primary.Before)))
-	case best.Rank == 1 && s.Primary.History != "":
+	case best.Rank == RankPrevious && s.Primary.History != "":
 		return fmt.Sprintf("%s has not replicated anything from the primary's %s",
 			name(best), HistoryText(s.Primary.History))
 	}
-	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // the primary may have started an unknown history
+	if best.Rank == RankPrevious || best.Rank == RankCurrent && s.promoting() { // the primary may have started an unknown history
 		for _, h := range survey {
-			if h.Rank == 0 && h.History != "" && !slices.Contains(s.Histories, h.History) {
+			if h.Rank == RankOther && h.History != "" && !slices.Contains(s.Histories, h.History) {
 				return fmt.Sprintf("%s has data from %s, which may contain the primary's latest writes",
 					name(h), HistoryText(h.History))
 			}

@@ -107,7 +107,7 @@ func commitFailover(tx *txn.Tx, to model.Member) error {
 	}
 	// If this promotion fails too, the old primary can no longer vouch for its unrecorded history.
 	for _, h := range tx.State.Survey() {
-		if h.Node == to.ID && h.Rank == 3 && tx.State.Format >= model.FormatCauses {
+		if h.Node == to.ID && h.Rank == model.RankUnreported && tx.State.Format >= model.FormatCauses {
 			NextHistory(tx, h.History)
 		}
 	}

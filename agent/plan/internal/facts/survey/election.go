@@ -110,7 +110,7 @@ func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	c := e.c
 	in, live := c.LiveInstance(n)
 	node := positions.Contender(c, n, answered(h))
-	if h.Rank == 3 || e.f.By != "" && e.isFromUnreportedPromotion(h) {
+	if h.Rank == model.RankUnreported || e.f.By != "" && e.isFromUnreportedPromotion(h) {
 		node.Order = math.MaxInt
 	} else {
 		node.Inconclusive = e.whyInconclusive(h, in)
@@ -153,7 +153,7 @@ func (e Election) isFromUnreportedPromotion(h model.Held) bool {
 	}
 	// A Redis server gets a new ID when it restarts, and a replica before it has caught up.
 	behind := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
-		return o.Position > h.Position && (o.Rank > 0 || h.Node == last.Node && o.History != h.History)
+		return o.Position > h.Position && (o.Rank > model.RankOther || h.Node == last.Node && o.History != h.History)
 	})
 	onlyOne := !slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		// A promoted node that is behind may have lost its new history in a crash.
@@ -248,7 +248,7 @@ func (e Election) whyInconclusive(h model.Held, in model.Instance) string {
 	switch name := e.c.Name(h.Node); {
 	case in.Initialised && h.History == "" && len(h.Blockers) > 0:
 		return name + " may have acknowledged writes and cannot report its replication position yet: " + h.Blockers[0]
-	case in.Initialised && h.History != "" && h.Rank == 0 && e.c.State.Order(h.History) == 0:
+	case in.Initialised && h.History != "" && h.Rank == model.RankOther && e.c.State.Order(h.History) == 0:
 		return fmt.Sprintf("%s may have acknowledged writes, but has diverged: its data are from %s, "+
 			"which no primary of this cluster created", name, model.HistoryText(h.History))
 	}
@@ -322,7 +322,7 @@ func (e Election) MayBeAheadOf(best model.NodeID, in model.Instance) bool {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
-		ranked := in.History == "" || h.Rank > 0 || e.c.State.Order(h.History) > 0
+		ranked := in.History == "" || h.Rank > model.RankOther || e.c.State.Order(h.History) > 0
 		return h.Node == best && ranked && !positions.IsAhead(e.c, in, positions.InstanceAt(h.Place()))
 	})
 }
