@@ -27,6 +27,7 @@ func (w *world) violated(invariant, format string, args ...any) {
 // check checks the invariants that must hold after every turn.
 func (w *world) check() {
 	w.checkBackups()
+	w.checkAncestry()
 	var writable []string
 	for _, n := range w.nodes {
 		if n.alive && n.db.running && n.db.writable {

@@ -101,6 +101,7 @@ func (s Suite) cases() []oneCase {
 		{"RestartsWithoutData", restartsWithoutData},
 		{"LostPrimaryIsReplaced", lostPrimary},
 		{"UnreplicatedWritesArePreserved", unreplicatedWrites},
+		{"StatusShowsAncestry", statusShowsAncestry},
 		{"CallsToHungServerTimeOut", callsToHungServerTimeOut},
 		{"PreflightChangesNothing", preflightChangesNothing},
 		{"Configures", configures},

@@ -77,7 +77,8 @@ var folders = []struct {
 	{"dbhooks/internal/servercert", []string{"model", "dbhooks", "dbhooks/internal/certchain", "internal/dbca"}},
 	{"dbhooks/internal/keywriter", []string{"internal/wait"}},
 	{"internal/engines/engine", []string{"model", "dbhooks"}},
-	{"dbhooks/conformance", []string{"model", "dbhooks", "demo/port"}},
+	{"internal/rules/ancestry", []string{"model"}},
+	{"dbhooks/conformance", []string{"model", "dbhooks", "demo/port", "internal/rules/ancestry"}},
 	{"dbhooks/demodb", []string{"model", "dbhooks", "dbhooks/internal/keywriter", "internal/engines/engine", "internal/wait"}},
 	{"dbhooks/exec", []string{"model", "dbhooks", "internal/wait", "internal/engines/engine"}},
 	{"dbhooks/fake", []string{"model", "dbhooks", "internal/wait"}},
@@ -349,7 +350,6 @@ var folders = []struct {
 	{"systemd", []string{"internal/wait"}},
 	{"systemd/fake", []string{"systemd"}},
 
-	{"internal/rules/ancestry", []string{"model"}},
 	{"internal/rules/election", []string{"model", "internal/rules/remedy"}},
 	{"upgrade", []string{"model", "internal/rules/election", "internal/rules/remedy"}},
 	{"upgrade/install", []string{"model", "internal/wait"}},
@@ -414,7 +414,7 @@ var folders = []struct {
 	}},
 	{topics + "survey", []string{
 		"model", "upgrade", "agent/plan/internal/facts", topics + "positions", "agent/plan/internal/steplog",
-		"internal/rules/election",
+		"internal/rules/ancestry", "internal/rules/election",
 	}},
 	{topics + "retired", []string{
 		"model", "upgrade", "agent/plan/internal/facts", topics + "replication", topics + "survey", topics + "topology",
@@ -424,7 +424,7 @@ var folders = []struct {
 		"model", "upgrade", "agent/plan/internal/disruption", "agent/plan/internal/facts", topics + "health",
 		topics + "positions", topics + "replication", topics + "successor", topics + "survey", topics + "topology",
 		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
-		"internal/rules/operation",
+		"internal/rules/ancestry", "internal/rules/operation",
 	}},
 	{"agent/cluster", []string{"model", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{"model", "agent/text"}},
