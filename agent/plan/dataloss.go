@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/survey"
+	"ferryman/internal/rules/ancestry"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -26,7 +27,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		!primary.Writable && primary.Before == nil {
 		written = head // as after a power failure, neither the leader nor the agent has seen more
 	}
-	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && isBefore(c, kept, written.Place()) {
+	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && lacksWrites(c, kept, written.Place()) {
 		reportLoss(c, p, model.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
 			"possible data loss: the primary %s is resuming writes from %s, but had reached %s "+
 				"(seen at %s); the writes in between may be MISSING",
@@ -49,11 +50,11 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 }
 
-// isBefore reports whether kept lies before written, a place that the primary was seen to reach.
-// If written's history is not recorded yet, the primary has just started it, so it is the newest.
-func isBefore(c *facts.Cluster, kept, written model.Place) bool {
-	if written.History == kept.History {
-		return written.Position > kept.Position
+// lacksWrites reports whether kept lacks some of written, a place that the primary was seen to reach.
+// Without proof, the newer history is ahead. One that is not recorded yet has only just begun.
+func lacksWrites(c *facts.Cluster, kept, written model.Place) bool {
+	if r := c.Steps.ComparePlaces(kept, written); r != ancestry.Unknown {
+		return !r.Contains()
 	}
 	order := c.State.Order(written.History)
 	return order == 0 || order > c.State.Order(kept.History)

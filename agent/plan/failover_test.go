@@ -341,6 +341,9 @@ func TestFailoverElection(t *testing.T) {
 		})
 		x.s.Primary.Before = "g"
 		x = fencedNow(x.silent("n1", 6*time.Second).failing(func(f *model.Failover) { f.By = by }))
+		if by != "" {
+			x.v.Written.Position = 59 // the primary has written since its promotion
+		}
 		return x.says("n2", "g", position).says("n3", "h", 50)
 	}
 	commit2, commit3 := "primary n2 epoch 4", "primary n3 epoch 4"

@@ -53,9 +53,9 @@ func (sw switchover) keptAllWrites() bool {
 	if !sw.fence.Outcome.Done() || written.Epoch != sw.c.State.Primary.Epoch || sw.Began.Sub(written.At) > facts.SurveyPatience {
 		return false
 	}
-	fenced := sw.fence.Outcome.Result
-	return !positions.IsAhead(sw.c, sw.c.ServiceOn(sw.to).LastKnown(), in) && fenced.History == written.History &&
-		fenced.Position >= written.Position && in.History == fenced.History && in.Position >= fenced.Position
+	fenced, compare := sw.fence.Outcome.Result.Place(), sw.c.Steps.ComparePlaces
+	return !positions.IsAhead(sw.c, sw.c.ServiceOn(sw.to).LastKnown(), in) &&
+		compare(fenced, written.Place()).Contains() && compare(in.Place(), fenced).Contains()
 }
 
 func (sw switchover) awaitOldPrimary(p *proposal) {

@@ -6,6 +6,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/internal/rules/ancestry"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -107,7 +108,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 // since its preflight reported checked. A connection that was just cut still shows as streaming.
 func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
 	primary, in := sw.c.PrimaryService().LastKnown(), sw.c.ServiceOn(sw.to).LastKnown()
-	if checked.History != primary.History || checked.Position >= primary.Position ||
+	if sw.c.Steps.ComparePlaces(checked, primary.Place()) != ancestry.Behind ||
 		in.Position > checked.Position || primary.Refuses != "" {
 		return nil
 	}

@@ -422,3 +422,8 @@ func (l Log) PrimaryWasPromotedLast() bool {
 func (l Log) Compare(a, b ancestry.Copy) ancestry.Relation {
 	return ancestry.Compare(l.state.Ledger, a, b)
 }
+
+// ComparePlaces is like Compare, for copies that end exactly at a and b.
+func (l Log) ComparePlaces(a, b model.Place) ancestry.Relation {
+	return l.Compare(ancestry.At(a), ancestry.At(b))
+}

@@ -143,7 +143,7 @@ func primaryRegression(c *facts.Cluster, n upgrade.Node, in model.Instance) stri
 		if !ok || other.ID() == n.ID() || history == "" || svc.LastKnown().History != history {
 			continue
 		}
-		if in.History != history || svc.LastKnown().Position > in.Position {
+		if !c.Steps.ComparePlaces(in.Place(), svc.LastKnown().Place()).Contains() {
 			return fmt.Sprintf("the primary restarted with data only up to %s, while replica %s has data up to %s",
 				in.Place(), other.Name(), svc.LastKnown().Place())
 		}
@@ -157,8 +157,7 @@ func completeReplica(c *facts.Cluster) string {
 	written := c.View.Written
 	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
-		complete := written.Epoch == c.State.Primary.Epoch &&
-			in.History == written.History && in.Position >= written.Position
+		complete := written.Epoch == c.State.Primary.Epoch && c.Steps.ComparePlaces(in.Place(), written.Place()).Contains()
 		eligible := n.Member.Want == model.WantActive && in.Refuses == "" && n.Settings.Promotable()
 		if live && !n.Primary && complete && eligible {
 			return n.Name()

@@ -81,7 +81,8 @@ func HasOnlyDatabase(c *facts.Cluster, n upgrade.Node) bool {
 		in := StandbyInstance(o)
 		usable := in.Initialised && !in.Diverged && !in.Fenced && !in.Writable && !c.State.IsSuperseded(o.ID())
 		streams := in.Streaming && !PredatesStandby(c, in)
-		return o.ID() != n.ID() && o.View.Reachable && usable && (streams || !unknown && in.Position >= own.Position)
+		hasAll := own.History == "" || c.Steps.ComparePlaces(in.Place(), own.Place()).Contains()
+		return o.ID() != n.ID() && o.View.Reachable && usable && (streams || !unknown && hasAll)
 	})
 }
 

@@ -1,5 +1,5 @@
-// Package positions compares how much data the instances have. A "history" is a PostgreSQL timeline
-// or a Redis replication ID; a "position" is an LSN or a replication offset.
+// Package positions ranks the instances for elections. A "history" is a PostgreSQL timeline or a
+// Redis replication ID; a "position" is an LSN or a replication offset.
 package positions
 
 import (
@@ -67,7 +67,8 @@ func forkedBefore(c *facts.Cluster, promotion *model.Step, fork uint64, own mode
 	return failed >= facts.MaxAttempts && own.History == promotion.Args.History && fork > 0 && own.Position > fork
 }
 
-// IsAhead reports whether a has more of this cluster's writes than b.
+// IsAhead reports whether an election ranks a above b. False does not mean that b has a's writes,
+// because the two may have diverged or be unrelated; only Steps.Compare proves that.
 func IsAhead(c *facts.Cluster, a, b model.Instance) bool { return Of(c, a).Ahead(Of(c, b)) }
 
 // PrimaryInstance returns the primary's instance at the highest position that it is known to have

@@ -7,6 +7,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/positions"
+	"ferryman/internal/rules/ancestry"
 	"ferryman/internal/rules/election"
 	"ferryman/model"
 )
@@ -42,8 +43,8 @@ func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) model.KeptWrites 
 	at := positions.Of(c, answered(h))
 	// A replica that has restarted may have come back with less than it confirmed.
 	witnesses := facts.Tally(e.Answers, func(o model.Held) bool {
-		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 && o.History == h.History &&
-			o.Position <= h.Position && e.KeptRunning(o.Node)
+		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 &&
+			c.Steps.ComparePlaces(o.Place(), h.Place()).Contained() && e.KeptRunning(o.Node)
 	})
 	required := c.State.Required()
 	if !positions.RequiresDurability(c) || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
@@ -76,7 +77,7 @@ func KeptAcknowledgedWrites(c *facts.Cluster, epoch uint64, history string) bool
 // and has acknowledged what the node received.
 func DisprovesFence(c *facts.Cluster, epoch uint64, node model.NodeID, held model.Place) bool {
 	answer, ok := c.Steps.SurveyAnswer(node, epoch)
-	return ok && answer.History == held.History && answer.Position < held.Position &&
+	return ok && c.Steps.ComparePlaces(answer, held) == ancestry.Behind &&
 		c.State.KeptByFailover(epoch, held.History).DeclaredDead
 }
 
@@ -85,7 +86,7 @@ func DisprovesFence(c *facts.Cluster, epoch uint64, node model.NodeID, held mode
 func ObservedLoss(c *facts.Cluster, at model.Place) string { return lossSince(c, c.View.Written, at) }
 
 func lossSince(c *facts.Cluster, w model.Written, at model.Place) string {
-	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || w.History == at.History && w.Position <= at.Position {
+	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || c.Steps.ComparePlaces(w.Place(), at).Contained() {
 		return ""
 	}
 	lost := fmt.Sprintf("the writes that %s made up to %s", c.PrimaryName(), w.Place())
@@ -104,10 +105,10 @@ func UnknownLoss(c *facts.Cluster) string {
 		c.PrimaryName(), facts.Clock(c.View.Since))
 }
 
-// unreplicatedWrites describes what the old primary reported beyond h in the same history.
+// unreplicatedWrites describes what the old primary reported beyond h.
 func (e Election) unreplicatedWrites(h model.Held) string {
 	for _, old := range e.Answers {
-		if old.Node == e.f.From && len(old.Blockers) == 0 && old.History == h.History && old.Position > h.Position {
+		if old.Node == e.f.From && len(old.Blockers) == 0 && e.c.Steps.ComparePlaces(old.Place(), h.Place()) == ancestry.Ahead {
 			return fmt.Sprintf("data loss: %s that %s wrote after %s are MISSING on the new primary; "+
 				"they will be preserved on its host when the old primary rejoins",
 				model.DistanceText(h.History, old.Position-h.Position), e.c.Name(old.Node), h.Place())
@@ -137,7 +138,7 @@ func (e Election) unobservedWrites(h model.Held) string {
 	}
 	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o model.Held) bool { return positions.IsAhead(c, answered(o), answered(h)) })
 	primaryAnswered := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
-		return o.Node == c.State.Primary.Node && !positions.IsAhead(c, answered(h), answered(o))
+		return o.Node == c.State.Primary.Node && c.Steps.ComparePlaces(h.Place(), o.Place()) == ancestry.Equal
 	})
 	synchronous := facts.Tally(c.State.Holders(), e.hasAnswered)
 	if required := c.State.Required(); mostAdvanced && (primaryAnswered || required > 0 && synchronous >= required) {
