@@ -84,6 +84,7 @@ func TestChoiceOfSwitchoverCandidate(t *testing.T) {
 		{"a diverged replica is refused", []upgrade.Node{old, replica("n2", diverged)}, "has diverged"},
 		{"a replica with an unsafe unit is refused", []upgrade.Node{old, replica("n2", unfit)}, "n2: its unit does as it likes"},
 		{"a replica that is being updated is refused", []upgrade.Node{old, replica("n2", updating)}, "is being updated"},
+		{"a replica in its host's turn is refused", []upgrade.Node{old, replica("n2", func(n *upgrade.Node) { n.InTurn = true })}, "the turn of host n2"},
 		{"a leaving replica is refused", []upgrade.Node{old, replica("n2", leaving)}, "is leaving the cluster"},
 		{"an unreachable replica is refused", []upgrade.Node{old, replica("n2", unreachable)}, "does not answer"},
 		{"a node without the service is refused", []upgrade.Node{old, replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil })}, "has no service db"},

@@ -121,6 +121,19 @@ func TestDurabilityIsNotRaisedWhileFerrymanRestartsTheReplicaThatItNeeds(t *test
 	}
 }
 
+func TestReplicaInItsTurnStaysSynchronousWhileItIsNeeded(t *testing.T) {
+	t.Parallel()
+	for otherStreams, wantRemoved := range map[bool]bool{true: true, false: false} {
+		x := withDurability(model.DurabilityRequired, 1, 1, "n2", "n3").asks("n2", model.TurnGranted, model.TurnRequest{}).
+			instance("n3", func(in *instance) { in.Streaming = otherStreams })
+		d := plan.Next(x.s, x.v, t0)
+		removes := func(st step) bool { return st.Op == model.OpSync && !slices.Contains(st.Args.Sync.Of, "n2:5000") }
+		if slices.ContainsFunc(d.Steps, removes) != wantRemoved {
+			t.Errorf("the other replica streams: %t; got %q, want n2 removed: %t", otherStreams, acts(d), wantRemoved)
+		}
+	}
+}
+
 func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ committed, observed int }{{1, 0}, {0, 1}} {

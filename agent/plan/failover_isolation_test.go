@@ -78,13 +78,21 @@ func TestIsolatedPrimary(t *testing.T) {
 		"the cluster is frozen":              {with(func(x *sit) { x.s.Frozen = &model.Hold{} }), ignored},
 		"every port is closed":               {isolated().probed("n1", "n2", "n3"), reported},
 		"a replica has made no probe":        {n3(func(s *model.ServiceStatus) { s.Probes = nil }), reported},
-		"a replica is unreachable":           {isolated().silent("n3", time.Minute/2), reported},
-		"a replica has restarted":            {isolated().restartedByItself("n3"), reported},
-		"an agent is older":                  {isolated().format(model.FormatOperations), reported},
-		"durability is preferred":            {database(func(db *model.Database) { db.Durability = model.DurabilityPreferred }), reported},
-		"failover is manual":                 {database(func(db *model.Database) { db.Failover.Mode = model.FailoverManual }), reported},
-		"its commits wait for no replica":    {sync(isolated(), 0), reported},
-		"automatic failovers are suspended":  {with(func(x *sit) { x.s.Failovers = []time.Time{t0, t0, t0} }), "flapping"},
+		"a replica's probes have just begun to fail": {n3(func(s *model.ServiceStatus) {
+			for i := range s.Probes {
+				s.Probes[i].Failing = min(s.Probes[i].Failing, second)
+			}
+		}), reported},
+		"only a diverged replica could confirm": {n3(func(s *model.ServiceStatus) {
+			s.Instance.Diverged, s.Instance.Position = true, 69
+		}).service("n1", func(s *model.ServiceStatus) { s.Probes = nil }), reported},
+		"a replica is unreachable":          {isolated().silent("n3", time.Minute/2), reported},
+		"a replica has restarted":           {isolated().restartedByItself("n3"), reported},
+		"an agent is older":                 {isolated().format(model.FormatOperations), reported},
+		"durability is preferred":           {database(func(db *model.Database) { db.Durability = model.DurabilityPreferred }), reported},
+		"failover is manual":                {database(func(db *model.Database) { db.Failover.Mode = model.FailoverManual }), reported},
+		"its commits wait for no replica":   {sync(isolated(), 0), reported},
+		"automatic failovers are suspended": {with(func(x *sit) { x.s.Failovers = []time.Time{t0, t0, t0} }), "flapping"},
 	} {
 		d, got := plan.Next(tt.x.s, tt.x.v, t0), ignored
 		for _, w := range d.Waits {

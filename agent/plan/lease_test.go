@@ -171,6 +171,7 @@ func TestSyncReplicaCountIsCommittedOnceReplicasCatchUp(t *testing.T) {
 	try(t, []row{
 		{"an unchanged count is not committed again", committed(1), "", "complete"},
 		{"a higher observed count is committed", syncs(watched(3), 1), "sync-replicas n1 epoch 3 1", ""},
+		{"a higher count is not committed while a step may change it", syncs(watched(3), 1).open(model.OpConfigure, "n1", nil), "", ""},
 		{"a count of one is committed if one replica has caught up", syncs(watched(3), 1).instance("n2", behind), "sync-replicas n1 epoch 3 1", ""},
 		{"a count of one is not committed while both replicas lag", syncs(watched(3), 1).instance("n2", behind).instance("n3", behind), "", "complete"},
 		{"a count of two is not committed while one replica lags", syncs(watched(3), 2).instance("n2", behind), "", "complete"},

@@ -84,6 +84,7 @@ func TestIncompatibleReplicaIsPromotedOnlyByName(t *testing.T) {
 		{"an operator may give up its writes", by("n2", answered(71)).instance("n3", differs), "primary n2 lost epoch 4", ""},
 		{"the failover waits if all differ", answered(70).instance("n2", differs).instance("n3", changed), "", "failover-candidate"},
 		{"a host that changed alone is avoided", answered(71).instance("n3", changed), catchUp, "catching-up"},
+		{"the only replica's host has changed", safe(2).format3().says("n2", "h", 70).instance("n2", changed), "", "failover-candidate"},
 		{"hosts that changed together keep their failover", answered(71).instance("n2", changed).instance("n3", changed), "primary n3 epoch 4", ""},
 		{"a switchover avoids it", calm(3).member("n1", leaving).document(nodes(2)).instance("n2", differs), "begin-switchover n3", ""},
 		{"a rollout restarts the primary in place", calm(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n1").

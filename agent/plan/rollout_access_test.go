@@ -42,6 +42,7 @@ func TestAccessRulesAreReloadedWhileAHostIsDown(t *testing.T) {
 		{"the update begins", changed(nil), "begin-passage n2 database 1", ""},
 		{"the rules are reloaded", changed(nil).carrying(model.PartDatabase, "n2"), "configure n2", ""},
 		{"a restart waits", changed(nil).carrying(model.PartDatabase, "n2").did(model.OpConfigure, "n2", restart), "", "budget"},
+		{"an update that has needed a restart does not begin again", changed(nil).did(model.OpConfigure, "n2", restart), "", "budget"},
 		{"another parameter waits", changed(map[string]string{"a": "b"}), "", "budget"},
 	})
 }

@@ -1,9 +1,11 @@
 package plan_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
+	"ferryman/agent/plan"
 	"ferryman/model"
 )
 
@@ -68,6 +70,27 @@ func TestFirstNodeOfAStandbyClusterCanLeave(t *testing.T) {
 		{"it alone has the last WAL", leaving().instance("n3", ahead).instance("n1", stalled).
 			instance("n2", stalled).instance("n4", stalled), "vote n4", "no-primary"},
 	})
+}
+
+func TestStandbyLeavesOnlyIfAnotherNodeHasItsWAL(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		others func(*instance)
+		stops  bool
+	}{
+		"the others are ahead":               {func(in *instance) { in.Position = 80 }, true},
+		"the others have diverged":           {func(in *instance) { in.Diverged = true }, false},
+		"the others are on another timeline": {func(in *instance) { in.History, in.Position = "i", 80 }, false},
+	} {
+		x := standbyCluster(nil).add("n4").member("n3", leaving)
+		for _, other := range []string{"n1", "n2", "n4"} {
+			x.instance(other, func(in *instance) { in.Streaming = false }).instance(other, tt.others)
+		}
+		if d := plan.Next(x.s, x.v, t0); strings.Contains(acts(d), "stop n3") != tt.stops ||
+			strings.Contains(waits(d), "WAL that no other node has") == tt.stops {
+			t.Errorf("%s: got %q, waits %s", name, acts(d), waits(d))
+		}
+	}
 }
 
 func TestStandbyClusterPromotion(t *testing.T) {
@@ -135,6 +158,8 @@ func TestClusterDemotion(t *testing.T) {
 		{"the demotion waits for a briefly unreachable replica that is ahead", fenced(demoting(), 0).
 			instance("n2", func(in *instance) { in.Position, in.Streaming = 75, false }).silent("n2", time.Second), "", ""},
 		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
+		{"a primary that has restarted since its fence is reopened first", fenced(demoting(), time.Minute).restartedByItself("n1"),
+			"unfence n1 epoch 3", ""},
 		{"the primary is unfenced if the demotion is withdrawn", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
 		{"a replica that Ferryman has stopped starts first", demoting().
 			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
