@@ -8,6 +8,7 @@ import (
 
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/internal/fleet"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 
@@ -211,7 +212,7 @@ func TestIsScaling(t *testing.T) {
 	for count, want := range map[int]bool{1: false, 2: true} {
 		s := model.State{Topology: topology, Accepted: &model.Accepted{}}
 		s.Accepted.Document.Database.Roles = map[string]model.RoleSpec{"sql": {Count: count}}
-		if got := isScaling(s); got != want {
+		if got := render.IsScaling(s); got != want {
 			t.Errorf("one service, %d desired: got %t", count, got)
 		}
 	}
