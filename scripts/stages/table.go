@@ -253,6 +253,8 @@ var table = []stage{
 	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
 		tests: "PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},
+	{name: "PostgreSQL planned actions on hosts", covers: turnCode + "disruption", suite: postgresHosts,
+		tests: "PostgreSQLPlannedActionsDoNoHarm"},
 	{name: "PostgreSQL from Debian 12 to 13", covers: turnCode + "[cC]ollation", suite: upgradableHosts,
 		tests: "PostgreSQLMovesToDebian13"},
 	{name: "production on Debian 12", covers: postgresCode + hostCode + "dbca|secrets", suite: postgresSites,

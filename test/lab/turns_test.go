@@ -190,6 +190,22 @@ func TestRedisHostsTakeTurns(t *testing.T) {
 			}
 			s.checkUpToDate(t)
 		}},
+		{"a user that is not saved", func(t *testing.T, _ *harness.Recorder) {
+			replica := harness.Replicas(s.awaitHealthy(t))[0]
+			for _, host := range labHosts {
+				s.redisCLI(host, "acl", "setuser", "app", "on", ">secret", "~*", "+@all")
+			}
+			result := s.startOn(t, replica, "ferryman hosts run --reboot never touch /srv/had-turn")
+			if reason := s.awaitWait(t, "blocked"); !strings.Contains(reason, `"app"`) || harness.Exists(hostPath(replica, "/srv/had-turn")) {
+				t.Errorf("the turn did not wait for the user: %s", reason)
+			}
+			for _, host := range labHosts {
+				s.redisCLI(host, "acl", "deluser", "app")
+			}
+			if status, out := result(); status != "0" {
+				t.Errorf("exit status %s: %s", status, out)
+			}
+		}},
 		{"a stop", func(t *testing.T, rec *harness.Recorder) {
 			before := s.awaitHealthy(t)
 			publish(t, "stopped: true")
