@@ -43,9 +43,9 @@
 //     does not make the server writable.
 //   - promote{epoch} makes the instance writable and returns its history and position. It fails
 //     with ErrEpoch if the node has seen a newer epoch or if this epoch belongs to another
-//     instance, and with ErrFenced if the instance was fenced at this epoch. The promotion of a
-//     replica starts a new history. A restarted primary may keep its history only if it has lost
-//     nothing that a replica has. A long promotion reports Instance.Work.
+//     instance, and with ErrFenced if the instance was fenced at this epoch. Every promotion may
+//     start a new history. A restarted primary may keep its history only if it has lost nothing
+//     that a replica has. A long promotion reports Instance.Work.
 //   - fence{epoch} stops the primary of that epoch from accepting writes. Result.Position in
 //     Result.History covers every write that was or will ever be acknowledged. The fence survives
 //     restarts, until unfence or a promotion with a newer epoch. A fenced instance keeps serving

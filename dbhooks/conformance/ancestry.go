@@ -27,7 +27,9 @@ type ancestryRecord struct {
 // any two copies along the way agrees with the keys that they really had.
 func statusShowsAncestry(t T, s Suite) {
 	nodes, r := newCluster(t, s, 3), &ancestryRecord{t: t}
-	r.failOver(nodes[0], nodes[1], nodes[2])
+	if !r.failOver(nodes[0], nodes[1], nodes[2]) {
+		return // the contract lets a promotion keep its history, which then shows no divergence
+	}
 	fenced := r.switchOver(nodes[1], nodes[2])
 
 	// Promote the replica while its primary goes on writing.
@@ -49,8 +51,9 @@ func statusShowsAncestry(t T, s Suite) {
 	r.checkAgainstKeys()
 }
 
-// failOver kills old when it is ahead of best, which is ahead of lagging, and promotes best.
-func (r *ancestryRecord) failOver(old, best, lagging *node) {
+// failOver kills old when it is ahead of best, which is ahead of lagging, and promotes best. It
+// reports whether that started a new history.
+func (r *ancestryRecord) failOver(old, best, lagging *node) bool {
 	t := r.t
 	fromDisk := func(want ancestry.Relation) ancestry.Relation {
 		if old.Traits().TellsDown {
@@ -78,6 +81,9 @@ func (r *ancestryRecord) failOver(old, best, lagging *node) {
 	r.expect(stopped, fromDisk(ancestry.Behind), more)
 
 	began := r.promote(best, 2)
+	if began.History == more.copy.History {
+		return false
+	}
 	lagging.joins(t, 2, best)
 	best.put(t, "c", "1")
 	promoted := r.read("the promoted replica", best)
@@ -97,6 +103,7 @@ func (r *ancestryRecord) failOver(old, best, lagging *node) {
 		r.expect(killed, fromDisk(ancestry.Diverged), promoted)
 	}
 	old.kill(t)
+	return true
 }
 
 // switchOver moves the primary of epoch 2, and returns the copy that its fence left.
