@@ -30,7 +30,8 @@
 //   - Fast restarts. A server that loads the RDB snapshot from a clean shutdown keeps its
 //     replication ID and needs no full resync. The snapshot is used if the records prove that it is
 //     as complete as the AOF. For that, checkpoint disables the AOF before a stop; it is enabled
-//     again afterwards.
+//     again afterwards. Before its promotion, such a server is made to create its replication
+//     backlog, without which its replicas could not continue.
 //   - Lost data. An instance that started without data files is not initialised. It is cloned, and
 //     is never promoted or used as a source.
 //

@@ -200,7 +200,7 @@ var table = []stage{
 		tests: "RedisRecoversAfterAllHostsCrash RedisPrimaryRestartsBehindItsReplicas RedisStartsFromOlderReleaseData " +
 			"FullDiskCausesFailover RedisDataLossStaysWithinBounds RecorderDetectsSplitBrain RedisParameterChanges " +
 			"RedisManualFailover RedisSwitchoverRefusedIfReplicaLacksACLUser RedisBootstrapWithSmallerMaxmemory " +
-			"RedisRollbackAcrossFormats RedisDryRunsReportBlockers"},
+			"RedisRollbackAcrossFormats RedisDryRunsReportBlockers RedisFailsOverAfterAPlannedStart"},
 	{name: "Redis clients", covers: redisCode + failoverCode, suite: e2e, tests: "RedisClientsFindThePrimary",
 		needs: "redis redis-clients", env: long},
 	{name: "Redis backups", covers: redisCode + backupCode, suite: e2e, split: true,

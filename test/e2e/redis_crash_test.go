@@ -68,6 +68,28 @@ func crashAllHostsAndBoot(t *testing.T, orders [][]int) {
 	}
 }
 
+// After a planned start the replicas need no full resync, during which none could be promoted.
+func TestRedisFailsOverAfterAPlannedStart(t *testing.T) {
+	t.Parallel()
+	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
+	rec.AwaitWrite(t)
+	c.Doc.Stopped = true
+	c.publish(t)
+	c.await(t, "the cluster is stopped", harness.EventContains("all databases are stopped"))
+	c.Doc.Stopped = false
+	c.publish(t)
+	rec.AwaitWrite(t)
+	r := c.awaitFailoverReady(t)
+	if stats := redisCommand(t, r, r.State.Primary.Node, "info", "stats"); !strings.Contains(stats, "sync_full:0") {
+		t.Errorf("a replica needed a full resync:\n%s\n%s", stats, harness.EventLog(r))
+	}
+	host := harness.PrimaryHost(r)
+	c.killHosts(t, []string{host})
+	rec.AwaitWrite(t)
+	c.startHost(t, host)
+	verifyWrites(t, rec, c)
+}
+
 // A Redis primary that crashes under writes restarts behind its replicas. Without automatic
 // failover, a switchover is the only way to a writable primary.
 func TestRedisPrimaryRestartsBehindItsReplicas(t *testing.T) {

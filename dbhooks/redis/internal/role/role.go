@@ -76,6 +76,11 @@ func (m *Manager) Promote(ctx context.Context, db *local.Conn, st datadir.State,
 		if err := db.CloseToWrites(ctx); err != nil {
 			return result, err
 		}
+		if lacksBacklog(in) {
+			if err := createBacklog(ctx, db, in.Place()); err != nil {
+				return result, err
+			}
+		}
 		if err := db.Do(ctx, "replicaof", "no", "one").Err(); err != nil {
 			return result, err
 		}
