@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"ferryman/agent/internal/members/contacts"
 	"ferryman/internal/host/hostname"
+	"ferryman/model"
 )
 
 // loadNames makes the saved addresses of host names available before anything listens or dials.
@@ -20,12 +22,23 @@ func (n *node) loadNames() {
 	n.formerIPs = hostname.Remembered(host)
 }
 
+// probeDatabase connects to a member's database through the local engine, which knows how to leave
+// no error in that server's log.
+func (n *node) probeDatabase(ctx context.Context, address string) error {
+	return n.runner.ProbePeer(ctx, model.Service{Slot: n.group.State().Primary.Slot, Address: address})
+}
+
 // accepts reports whether anything listens at a database's address.
 func (n *node) accepts(ctx context.Context, address string) bool {
 	if n.deps.Network != nil {
 		return false
 	}
-	conn, err := hostname.DialWithin(time.Second)(ctx, "tcp", address)
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if err := n.probeDatabase(ctx, address); !errors.Is(err, model.ErrUnsupported) {
+		return err == nil
+	}
+	conn, err := hostname.Dial(ctx, "tcp", address)
 	if err == nil {
 		conn.Close()
 	}

@@ -115,7 +115,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 
 	n.endpoints = &endpoints.Updater{
 		Group: g, Observer: n.observer, Server: n.deps.Clients, Config: cfg.Clients(), Witness: cfg.Node.Witness,
-		CaughtUp: n.caughtUp.Load, Clock: n.deps.Clock, Changed: n.statusChanged, Log: log,
+		CaughtUp: n.caughtUp.Load, Clock: n.deps.Clock, ProbeDatabase: n.probeDatabase, Changed: n.statusChanged,
+		Log: log,
 	}
 	if n.deps.Clients == nil && n.controller != nil {
 		n.endpoints.Server = n.controller

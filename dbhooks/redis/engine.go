@@ -56,6 +56,7 @@ var _ interface {
 	dbhooks.Engine
 	dbhooks.Binder
 	dbhooks.ForkFinder
+	dbhooks.PeerProber
 	dbhooks.Sender
 	dbhooks.Snapshotter
 	dbhooks.Tender
@@ -289,6 +290,11 @@ func (e *Engine) SendAway(ctx context.Context) error {
 	defer db.Close()
 	db.SendAway(ctx)
 	return nil
+}
+
+// ProbePeer implements dbhooks.PeerProber.
+func (e *Engine) ProbePeer(ctx context.Context, address string) error {
+	return e.dialer.Knock(ctx, address)
 }
 
 // ForkPosition implements dbhooks.ForkFinder.

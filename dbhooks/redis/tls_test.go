@@ -109,3 +109,29 @@ func TestTLSRefusalIsNotAHang(t *testing.T) {
 	serving("an open connection", e, false, "maxclients")
 	m.command("CONFIG SET maxclients 100")
 }
+
+// Redis logs an error for a connection to its TLS port that is closed without a handshake.
+func TestProbesLeaveNoErrorsInTheLog(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := certify(t, t.TempDir())
+	log := filepath.Join(t.TempDir(), "redis.log")
+	e, cfg := withOwnFile(t, dbhooks.Config{Program: server(t), Extra: map[string]string{
+		redis.TLSCA: ca, redis.TLSCert: cert, redis.TLSKey: key, redis.TLSServerName: "redis.test"}},
+		fmt.Sprintf("tls-ca-cert-file %s\ntls-cert-file %s\ntls-key-file %s\nlogfile %s\n", ca, cert, key, log))
+	m := &managed{Engine: e, t: t, cfg: cfg}
+	m.start()
+	other := cfg
+	other.Address = "127.0.0.1:1"
+	for range 20 {
+		must(t, e.ProbePeer(timeout(t), cfg.Address))
+		must(t, redis.New(other).ProbePeer(timeout(t), cfg.Address))
+	}
+	m.do(model.OpInitialise, model.Args{}) // the server accepts connections in order
+	m.stop()
+	if text, err := os.ReadFile(log); err != nil || strings.Contains(string(text), "Error accepting") {
+		t.Errorf("got %v and the log\n%s", err, text)
+	}
+	if redis.New(other).ProbePeer(timeout(t), cfg.Address) == nil {
+		t.Error("the probe of a stopped server succeeded")
+	}
+}

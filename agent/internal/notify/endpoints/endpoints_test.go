@@ -2,6 +2,7 @@ package endpoints
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/agent/internal/status/observe"
 	"ferryman/agent/sentinel"
 	"ferryman/model"
 )
@@ -65,7 +67,10 @@ func TestProberMarksUnreachableInstances(t *testing.T) {
 	up := map[string]bool{"n1:6379": true, "n1:26379": true, "n2:6379": true}
 	r := &prober{dial: func(_ context.Context, address string) bool { return up[address] }, up: map[string]bool{}}
 	empty := false
-	r.lacksData = func(context.Context, string) bool { return empty }
+	r.observe = func(context.Context, string) observe.Result {
+		return observe.Result{Instance: model.Instance{Initialised: !empty}}
+	}
+	r.probeDatabase = func(context.Context, string) error { return model.ErrUnsupported }
 	at := func(address string, away bool) sentinel.Instance {
 		return sentinel.Instance{Address: address, Away: away}
 	}
@@ -90,6 +95,33 @@ func TestProberMarksUnreachableInstances(t *testing.T) {
 	r.probe(t.Context(), all)
 	if got := r.annotate(all).Replicas; got[0].Away || !got[1].Away {
 		t.Errorf("only the TLS port of n1 is open: got %+v", got)
+	}
+}
+
+// Redis logs an error for each connection to a TLS port that lacks a handshake.
+func TestReplicaGetsABareConnectionOnlyAsALastResort(t *testing.T) {
+	t.Parallel()
+	down, secure := errors.New("down"), &model.TLSStatus{Ends: time.Now()}
+	running := observe.Result{Instance: model.Instance{Initialised: true, Running: true, TLS: secure}}
+	for name, tt := range map[string]struct {
+		engine         error
+		seen           observe.Result
+		serves, dialed bool
+	}{
+		"the engine connects":      {nil, observe.Result{Err: down}, true, false},
+		"the engine cannot":        {down, running, false, false},
+		"a witness":                {model.ErrUnsupported, running, true, false},
+		"a witness, without agent": {model.ErrUnsupported, observe.Result{Err: down}, true, true},
+	} {
+		dialed := false
+		p := &prober{
+			dial:          func(context.Context, string) bool { dialed = true; return true },
+			probeDatabase: func(context.Context, string) error { return tt.engine },
+			observe:       func(context.Context, string) observe.Result { return tt.seen },
+		}
+		if got := p.serves(t.Context(), sentinel.Instance{}, ""); got != tt.serves || dialed != tt.dialed {
+			t.Errorf("%s: serves: %t, dialed: %t", name, got, dialed)
+		}
 	}
 }
 

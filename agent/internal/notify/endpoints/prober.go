@@ -2,12 +2,14 @@ package endpoints
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strconv"
 	"sync"
 	"time"
 
+	"ferryman/agent/internal/status/observe"
 	"ferryman/agent/rpc"
 	"ferryman/agent/sentinel"
 	"ferryman/internal/host/hostname"
@@ -23,8 +25,11 @@ const (
 type prober struct {
 	// dial reports whether address accepts connections.
 	dial func(ctx context.Context, address string) bool
-	// lacksData reports whether a node's replica is known not to have the cluster's data.
-	lacksData func(ctx context.Context, node string) bool
+	// probeDatabase is like dial, but goes through the local engine. It returns model.ErrUnsupported
+	// if there is none that can probe.
+	probeDatabase func(ctx context.Context, address string) error
+	// observe asks a node's agent about its replica.
+	observe func(ctx context.Context, node string) observe.Result
 
 	mu sync.Mutex
 	up map[string]bool // by address; a Sentinel that never answered has no entry
@@ -38,11 +43,28 @@ func canDial(ctx context.Context, address string) bool {
 	return err == nil
 }
 
-// lacksData asks a node's agent. A replica whose agent does not respond keeps its readers.
-func (u *Updater) lacksData(ctx context.Context, node string) bool {
+func (u *Updater) observe(ctx context.Context, node string) observe.Result {
 	s := u.Group.State()
-	seen := u.Observer.Member(ctx, s.Members[model.NodeID(node)], rpc.ObserveRequest{Service: s.Primary.Slot})
-	return seen.Err == nil && !seen.Initialised
+	return u.Observer.Member(ctx, s.Members[model.NodeID(node)], rpc.ObserveRequest{Service: s.Primary.Slot})
+}
+
+// serves reports whether a replica accepts connections, which clients make at address, and has the
+// cluster's data. A replica whose agent does not respond keeps its readers.
+func (p *prober) serves(ctx context.Context, replica sentinel.Instance, address string) bool {
+	asking, cancel := context.WithTimeout(ctx, probeTimeout/2)
+	defer cancel()
+	seen := p.observe(asking, replica.ID)
+	if seen.Err == nil && !seen.Initialised {
+		return false
+	}
+	if err := p.probeDatabase(ctx, replica.Address); !errors.Is(err, model.ErrUnsupported) {
+		return err == nil
+	}
+	// A witness has no client certificate, and Redis logs an error for each failed handshake.
+	if seen.Err == nil && seen.TLS != nil && !seen.TLS.Ends.IsZero() {
+		return seen.Running
+	}
+	return p.dial(ctx, address)
 }
 
 // probe dials all replicas and Sentinels of t concurrently.
@@ -57,7 +79,7 @@ func (p *prober) probe(ctx context.Context, t sentinel.Topology) {
 			address = net.JoinHostPort(host, strconv.Itoa(t.TLSPort))
 		}
 		dials.Go(func() {
-			up := p.dial(ctx, address) && !(replica && p.lacksData(ctx, i.ID))
+			up := replica && p.serves(ctx, i, address) || !replica && p.dial(ctx, address)
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			if _, known := p.up[i.Address]; up || known || replica {

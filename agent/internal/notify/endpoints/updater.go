@@ -46,6 +46,9 @@ type Updater struct {
 	Witness  bool
 	CaughtUp func() bool
 	Clock    func() time.Duration
+	// ProbeDatabase connects to a member's database through the local engine. It returns
+	// model.ErrUnsupported if there is none that can.
+	ProbeDatabase func(ctx context.Context, address string) error
 	// Changed is called when Problem changes.
 	Changed func()
 	Log     *slog.Logger
@@ -76,7 +79,7 @@ func (u *Updater) Run(ctx context.Context) {
 			serve:  func(s *sentinel.Server, ln net.Listener) { workers.Go(func() { s.Serve(ctx, ln) }) },
 		}
 	}
-	probes := &prober{dial: canDial, lacksData: u.lacksData, up: map[string]bool{}}
+	probes := &prober{dial: canDial, probeDatabase: u.ProbeDatabase, observe: u.observe, up: map[string]bool{}}
 	workers.Go(func() {
 		// Only Sentinel clients are told which nodes are down.
 		for ; listen != "" && ctx.Err() == nil; wait.Sleep(ctx, probeInterval) {

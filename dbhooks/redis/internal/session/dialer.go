@@ -56,7 +56,7 @@ func (d *Dialer) Reach(ctx context.Context, addr string) (*Client, error) {
 
 // ConnectWith connects to an instance. The user and the CA are the same on all nodes.
 func (d *Dialer) ConnectWith(ctx context.Context, addr, password string) (*Client, error) {
-	conn, _, err := d.dial(ctx, addr, true)
+	conn, _, err := d.dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +87,9 @@ func (d *Dialer) Responds(ctx context.Context) bool {
 }
 
 // MayBeListening reports whether a process may accept connections at the server's own address.
-func (d *Dialer) MayBeListening(ctx context.Context) bool { return !IsNotListening(d.knock(ctx)) }
+func (d *Dialer) MayBeListening(ctx context.Context) bool {
+	return !IsNotListening(d.Knock(ctx, d.cfg.Bind()))
+}
 
 // CheckBehindProxy returns an error if the agent connects through a forwarded address and nothing
 // listens behind it. A proxy then closes connections just as a server that refuses them does.
@@ -95,7 +97,7 @@ func (d *Dialer) CheckBehindProxy(ctx context.Context) error {
 	if d.cfg.Extra[option.Connect] != "" || d.cfg.Bind() == d.cfg.Address {
 		return nil
 	}
-	return d.knock(ctx)
+	return d.Knock(ctx, d.cfg.Bind())
 }
 
 // RestrictiveBind returns the server's bind setting if the server does not listen on its cluster

@@ -76,7 +76,7 @@ func (d *Dialer) routes(addr string) []route {
 }
 
 // dial connects by the first route that works. The error satisfies IsNotListening only if all do.
-func (d *Dialer) dial(ctx context.Context, addr string, handshake bool) (_ net.Conn, _ route, failure error) {
+func (d *Dialer) dial(ctx context.Context, addr string) (_ net.Conn, _ route, failure error) {
 	if !d.isLocal(addr) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, connectTimeout)
@@ -88,7 +88,7 @@ func (d *Dialer) dial(ctx context.Context, addr string, handshake bool) (_ net.C
 		if i < len(routes)-1 {
 			attempt, cancel = context.WithTimeout(ctx, routeTimeout)
 		}
-		conn, err := d.dialRoute(attempt, r.address, addr, r.secure && handshake)
+		conn, err := d.dialRoute(attempt, r.address, addr, r.secure)
 		if cancel(); err == nil {
 			return conn, r, nil
 		} else if failure == nil || IsNotListening(failure) {
@@ -115,13 +115,32 @@ func (d *Dialer) dialRoute(ctx context.Context, address, server string, handshak
 	return secured, nil
 }
 
-// knock returns nil if a process accepts connections at the server's own address.
-func (d *Dialer) knock(ctx context.Context) error {
-	conn, _, err := d.dial(ctx, d.cfg.Bind(), false)
-	if err == nil {
-		conn.Close()
+// Knock returns nil if a process accepts connections at addr, even if it does not respond. It
+// completes a TLS handshake if it can, because Redis logs an error for each one that is missing.
+func (d *Dialer) Knock(ctx context.Context, addr string) (failure error) {
+	routes := d.routes(addr)
+	if !d.isLocal(addr) {
+		routes = routes[len(routes)-1:] // the others are optional, and a firewall may drop them
 	}
-	return err
+	for _, r := range routes {
+		conn, err := hostname.Dial(ctx, "tcp", r.address)
+		if err != nil {
+			if failure == nil || IsNotListening(failure) {
+				failure = err
+			}
+			continue
+		}
+		defer conn.Close()
+		if r.secure {
+			ctx, cancel := context.WithTimeout(ctx, routeTimeout)
+			defer cancel()
+			if secured, err := d.handshake(ctx, conn, addr); err == nil {
+				secured.Close()
+			}
+		}
+		return nil
+	}
+	return failure
 }
 
 // ReplicaOf makes the local server replicate from a member, by the route that works for the agent.
@@ -158,7 +177,7 @@ func (d *Dialer) ReplicaOf(ctx context.Context, db *Client, from string) error {
 func (d *Dialer) chooseLink(ctx context.Context, from string, hasCertificate bool) (route, error) {
 	switch routes := d.routes(from); {
 	case hasCertificate && len(routes) > 1:
-		conn, r, err := d.dial(ctx, from, true)
+		conn, r, err := d.dial(ctx, from)
 		if err != nil {
 			return r, err
 		}
