@@ -141,7 +141,7 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	}
 	log, bind := e.log.Arguments(e.defaultLog()), e.config.BindArguments(ctx, parameters)
 	return dbhooks.Command{
-		Exec: slices.Concat([]string{program, file}, log, bind, role),
+		Exec: slices.Concat([]string{program, file}, log, bind, e.config.MemoryArguments(parameters), role),
 		Env:  dbhooks.InheritEnvironment(os.Environ(), binaries.Environment),
 		Dir:  e.cfg.Dir,
 	}, nil

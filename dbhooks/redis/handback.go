@@ -23,6 +23,7 @@ import (
 	"ferryman/dbhooks/redis/internal/pause"
 	"ferryman/internal/dbca"
 	"ferryman/internal/engines/handback"
+	"ferryman/internal/host/proc"
 )
 
 // PlanHandBack implements handback.Engine. The server gets one file with the directives of its next
@@ -184,6 +185,9 @@ func (e *Engine) standaloneDirectives(in info.Fields, running map[string]string,
 		if d, ok := conf.Last(unit, name); ok {
 			set(name, d.Args...)
 		}
+	}
+	if size := conf.UnitBacklog(all, proc.MemoryLimitOf(in.PID())); size != "" {
+		set(conf.BacklogSize, size)
 	}
 	log, _ := conf.Last(all, "logfile")
 	set("logfile", cmp.Or(log.Value(), running["logfile"]))

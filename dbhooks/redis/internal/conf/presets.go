@@ -1,7 +1,9 @@
 package conf
 
 import (
+	"cmp"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -24,11 +26,14 @@ func Presets(earlier []Directive) []preset {
 		// keeps serving reads, and Refuses reports the full disk.
 		{"replica-ignore-disk-write-errors", []string{"no"}, "yes"},
 	}
-	if size := backlog(earlier); size > 0 {
-		all = append(all, preset{"repl-backlog-size", []string{"1048576", "10485760"}, strconv.FormatUint(size, 10)})
+	if size := backlog(earlier, proc.MemoryLimit()); size > 0 {
+		all = append(all, preset{BacklogSize, []string{"1048576", "10485760"}, strconv.FormatUint(size, 10)})
 	}
 	return all
 }
+
+// BacklogSize is the setting for the size of the replication backlog.
+const BacklogSize = "repl-backlog-size"
 
 // A replica that misses more than the replication backlog needs a full resync. Restart time grows
 // with the dataset, so a fixed share of memory covers the same write rate on every host. Redis
@@ -39,18 +44,25 @@ const (
 	leastBacklog = 10 << 20 // below this, a full resync is cheap and the default stays
 )
 
-// backlog returns the backlog size for this host, or 0 for the server's default.
-func backlog(earlier []Directive) uint64 {
+// backlog returns the backlog size for a server that may use memory, or 0 for the server's default.
+func backlog(earlier []Directive, memory uint64) uint64 {
 	limit, _ := Last(earlier, "maxmemory")
-	most := MemorySize(limit.Value())
-	if most == 0 {
-		most = proc.MemoryLimit()
-	}
-	size := min(most/backlogShare, mostBacklog) >> 20 << 20
+	size := min(cmp.Or(MemorySize(limit.Value()), memory)/backlogShare, mostBacklog) >> 20 << 20
 	if size < leastBacklog {
 		return 0
 	}
 	return size
+}
+
+// UnitBacklog returns the backlog size for a server whose unit allows it memory, or "" if the one
+// in lines applies. lines include the presets, which know only the host's limit.
+func UnitBacklog(lines []Directive, memory uint64) string {
+	size, preset := backlog(lines, memory), backlog(lines, proc.MemoryLimit())
+	others := slices.DeleteFunc(slices.Clone(lines), func(d Directive) bool { return d.Name == BacklogSize })
+	if size >= preset || len(lines)-len(others) > 1 { // a second directive is the user's
+		return ""
+	}
+	return strconv.FormatUint(max(size, 1<<20), 10)
 }
 
 // MemorySize parses a size as Redis does. It returns 0 for an invalid one.

@@ -14,6 +14,7 @@ import (
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/scratch"
 	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/internal/host/proc"
 )
 
 // Only Redis knows its defaults and its notation, so the running server is compared with a
@@ -102,7 +103,9 @@ func isExplained(name, now string, in info.Fields, lines []conf.Directive) bool 
 		}
 		n, _ := strconv.Atoi(now)
 		return n <= most
-	case name == "repl-backlog-size" && isPreset: // it was derived from the maxmemory of that time
+	case name == conf.BacklogSize && now == conf.UnitBacklog(lines, proc.MemoryLimitOf(in.PID())):
+		return true
+	case name == conf.BacklogSize && isPreset: // it was derived from the maxmemory of that time
 		if limit, ok := conf.Last(lines, "maxmemory"); ok && limit.At == "" {
 			return true
 		}

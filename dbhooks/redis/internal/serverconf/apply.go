@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/scratch"
 	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -117,6 +118,11 @@ func (m *Manager) ApplyPresets(ctx context.Context, db *session.Client) {
 	lines, _, err := m.Directives(parameters)
 	if err != nil {
 		return
+	}
+	if in, err := db.QueryInfo(ctx); err != nil {
+		return
+	} else if size := conf.UnitBacklog(lines, proc.MemoryLimitOf(in.PID())); size != "" {
+		lines = append(lines, conf.Parameter(conf.BacklogSize, size))
 	}
 	for _, p := range conf.Presets(lines) {
 		if d, ok := conf.Last(lines, p.Name); ok && slices.Contains(p.Usual, now[p.Name]) {

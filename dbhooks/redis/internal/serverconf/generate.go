@@ -22,6 +22,7 @@ import (
 	"ferryman/dbhooks/redis/internal/local"
 	"ferryman/dbhooks/redis/internal/option"
 	"ferryman/internal/host/hostname"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -252,4 +253,14 @@ func (m *Manager) BindArguments(ctx context.Context, parameters map[string]strin
 		return nil
 	}
 	return slices.Concat([]string{"--bind"}, bind.Args[:i], []string{ips[0].String()}, bind.Args[i+1:])
+}
+
+// MemoryArguments returns the arguments that fit the presets to the MemoryMax of the unit in which
+// this process runs. They are not in the configuration file, which other units also generate.
+func (m *Manager) MemoryArguments(parameters map[string]string) []string {
+	lines, _, _ := m.Directives(parameters) // the caller has generated the file from it
+	if size := conf.UnitBacklog(lines, proc.MemoryLimitOf(os.Getpid())); size != "" {
+		return []string{"--" + conf.BacklogSize, size}
+	}
+	return nil
 }
