@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"syscall"
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 )
 
 // record lets a restarted agent find a program again, or learn how it exited.
@@ -67,12 +67,9 @@ func (r record) write(dir string) error {
 // readRecord returns the record of a unit. found is false if the unit was never started here.
 func readRecord(dir, name string) (r record, found bool, err error) {
 	path := recordPath(dir, name)
-	raw, err := os.ReadFile(path)
+	err = jsonfile.Read(path, &r)
 	if errors.Is(err, fs.ErrNotExist) {
 		return record{}, false, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(raw, &r)
 	}
 	if err == nil && (r.Name != name || r.PID <= 1) {
 		err = errors.New("the unit's state file names another unit or has no valid PID")

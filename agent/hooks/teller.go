@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 )
 
@@ -83,10 +83,7 @@ func (l *line) mayActAsPrimary() bool {
 func New(cfg Config) *Teller {
 	t := &Teller{cfg: cfg, dirty: make(chan struct{}, 1), slots: map[string]*slot{}}
 	told := map[string]map[string]*reportedState{}
-	raw, err := os.ReadFile(cfg.File)
-	if err == nil {
-		err = json.Unmarshal(raw, &told)
-	}
+	err := jsonfile.Read(cfg.File, &told)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		cfg.Log.Warn("could not read the hook state file; hooks will run again for the current state", "error", err)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )
@@ -84,11 +85,8 @@ func (c Client) startUnit(ctx context.Context, r Request, unit string, minimal m
 	if failed == nil {
 		return nil
 	}
-	raw, err := os.ReadFile(r.result(c.State))
 	var got result
-	if err == nil {
-		err = json.Unmarshal(raw, &got)
-	}
+	err := jsonfile.Read(r.result(c.State), &got)
 	switch {
 	case err != nil || !got.At.After(began) || ctx.Err() != nil:
 	case got.NotReady:

@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/internal/host/filelock"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )
@@ -217,10 +218,7 @@ type trustRecord struct {
 func (r Root) verify(raw []byte, keys source.Keys) (d model.Document, next trustRecord, err error) {
 	path := filepath.Join(r.State, "trust.json")
 	var known trustRecord
-	before, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(before, &known)
-	}
+	err = jsonfile.Read(path, &known)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return d, next, fmt.Errorf("cannot read the package installer's record of the last verified "+
 			"desired state: %s: %w; restore the file, or move it away, after which the installer accepts "+

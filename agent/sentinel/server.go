@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"ferryman/internal/wait"
 )
 
 const (
@@ -103,10 +105,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) {
 			return
 		case err != nil:
 			s.cfg.Log.Error("sentinel: accept", "error", err) // e.g. EMFILE
-			select {
-			case <-time.After(acceptAgain):
-			case <-ctx.Done():
-			}
+			wait.Sleep(ctx, acceptAgain)
 			continue
 		}
 		if s.cfg.Certificate != nil {

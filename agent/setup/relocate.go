@@ -18,6 +18,7 @@ import (
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/engines/engine"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 )
 
@@ -55,13 +56,9 @@ type Relocation struct {
 // Resume reports whether a relocation was interrupted. Run then finishes it.
 func (m *Relocation) Resume() (bool, error) {
 	path := filepath.Join(m.Host.Root, relocationFile(m.Host.Instance))
-	raw, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.Read(path, &m.record); errors.Is(err, fs.ErrNotExist) {
 		return false, nil
-	} else if err == nil {
-		err = json.Unmarshal(raw, &m.record)
-	}
-	if err != nil {
+	} else if err != nil {
 		return false, fmt.Errorf("cannot read %s, which records an interrupted relocation: %w", path, err)
 	}
 	return true, nil

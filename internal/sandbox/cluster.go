@@ -27,6 +27,7 @@ import (
 	"ferryman/internal/host/child"
 	"ferryman/internal/host/filelock"
 	"ferryman/internal/host/glob"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -361,12 +362,8 @@ func (s *Cluster) FirstDocument() (model.Document, error) {
 	}
 	d.Rollout.Canary = new(1)
 	for _, v := range []string{first, next, broken} {
-		raw, err := os.ReadFile(filepath.Join(s.Dir, "artefacts", ArchiveName(s.Engine.Name(), v)+".json"))
-		if err != nil {
-			return d, err
-		}
 		var a model.Archive
-		if err := json.Unmarshal(raw, &a); err != nil {
+		if err := jsonfile.Read(filepath.Join(s.Dir, "artefacts", ArchiveName(s.Engine.Name(), v)+".json"), &a); err != nil {
 			return d, err
 		}
 		a.URL = fmt.Sprintf("http://%s/artefacts/%s", s.Address, ArchiveName(s.Engine.Name(), v))

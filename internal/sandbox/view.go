@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -139,11 +140,7 @@ func picture(r model.Report) []string {
 
 func nodePicture(r model.Report) []string {
 	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
-	var members []model.Member
-	for _, m := range r.State.Members {
-		members = append(members, m)
-	}
-	slices.SortFunc(members, func(a, b model.Member) int { return cmp.Compare(a.Name, b.Name) })
+	members := slices.SortedFunc(maps.Values(r.State.Members), func(a, b model.Member) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range members {
 		n := r.View.Nodes[m.ID]
 		raft := string(r.View.Raft[m.ID])

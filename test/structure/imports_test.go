@@ -48,6 +48,7 @@ var folders = []struct {
 	{"internal/testing/testflag", nil},
 	{"internal/testing/schema", nil},
 	{"internal/host/atomicfile", nil},
+	{"internal/host/jsonfile", nil},
 	{"internal/host/proc", nil},
 	{"internal/host/mounts", nil},
 	{"internal/host/child", nil},
@@ -436,7 +437,7 @@ var folders = []struct {
 	{"agent/patroni", []string{"model", "agent/text"}},
 	{"agent/installer", []string{"model", "agent/config", "agent/source", "agent/text", "upgrade/install",
 		"internal/engines/engine", "internal/engines/builtin"}},
-	{"agent/sentinel", nil},
+	{"agent/sentinel", []string{"internal/wait"}},
 	{"agent/guard", []string{"model", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait", "internal/rules/operation"}},
 	{"agent/lease", []string{"model"}},
 	{"agent/lease/fake", nil},
@@ -446,7 +447,7 @@ var folders = []struct {
 	{"test/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/engines/database", []string{
 		"model", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engines/engine",
-		"internal/engines/builtin", "internal/engines/handback", "systemd", "upgrade/install",
+		"internal/engines/builtin", "internal/engines/handback", "internal/wait", "systemd", "upgrade/install",
 	}},
 	{"agent/internal/lifecycle/datadir", []string{"model", "agent/runner"}},
 	{"agent/internal/lifecycle/launcher", []string{
@@ -658,7 +659,7 @@ var modules = map[string][]string{
 var (
 	osHelpers = []string{
 		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
-		"internal/host/glob", "internal/host/hostname", "internal/host/mounts", "internal/host/proc",
+		"internal/host/glob", "internal/host/hostname", "internal/host/jsonfile", "internal/host/mounts", "internal/host/proc",
 		"dbhooks/internal/files", "dbhooks/internal/locked", "dbhooks/internal/logerror", "dbhooks/internal/preserved",
 	}
 	pureFolders = []string{

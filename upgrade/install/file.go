@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 )
 
 // WriteFile replaces the file at path atomically and durably. It allows one writer at a time,
@@ -29,10 +30,7 @@ func writeJSON(path string, v any, mode os.FileMode, opts ...atomicfile.Option) 
 }
 
 func readJSON[T any](path string) (v T, err error) {
-	raw, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(raw, &v)
-	}
+	err = jsonfile.Read(path, &v)
 	return v, err
 }
 

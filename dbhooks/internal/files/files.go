@@ -4,7 +4,6 @@ package files
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 )
 
@@ -34,7 +34,7 @@ func Ensure(path string, content []byte, mode os.FileMode) error {
 
 // ReadJSON decodes a file into v, which it leaves unchanged if the file does not exist.
 func ReadJSON(path string, v any) error {
-	if err := decode(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.Read(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot read %s: %w", path, err)
 	}
 	return nil
@@ -51,7 +51,7 @@ func ReadParameters(dir string) (map[string]string, error) {
 
 // ReadRelease decodes release.json of the unpacked release in home.
 func ReadRelease[R any](home string) (r R, err error) {
-	err = decode(filepath.Join(home, "release.json"), &r)
+	err = jsonfile.Read(filepath.Join(home, "release.json"), &r)
 	return r, err
 }
 
@@ -61,14 +61,6 @@ func ReleaseVersion(home string) string {
 		return r.Version
 	}
 	return ""
-}
-
-func decode(path string, v any) error {
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(raw, v)
 }
 
 // Same reports whether two paths are equal after resolving symbolic links.

@@ -12,6 +12,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/engines/engine"
+	"ferryman/internal/wait"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )
@@ -85,10 +86,8 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 			return err
 		}
 		log.Warn("delaying the stop, because stopping the database now would lose data", "err", err)
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, unsafeStopRetry) {
 			return err
-		case <-time.After(unsafeStopRetry):
 		}
 	}
 }

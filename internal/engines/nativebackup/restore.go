@@ -12,6 +12,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 )
 
@@ -89,10 +90,7 @@ func (b *backups) downloadAndCheck(ctx context.Context, job dbhooks.BackupJob) (
 
 func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
 	var r record
-	text, err := os.ReadFile(filepath.Join(b.workDir, recordName))
-	if err == nil {
-		err = json.Unmarshal(text, &r)
-	}
+	err = jsonfile.Read(filepath.Join(b.workDir, recordName), &r)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && r.Restore != job.Restore {
 		return "", fmt.Errorf("%w: the data restored from the backup are no longer in %s", model.ErrInvalid, b.workDir)
 	}

@@ -4,11 +4,11 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/jsonfile"
 )
 
 const (
@@ -22,15 +22,8 @@ const (
 func Load(dataDir string) error { return std.load(dataDir) }
 
 func (r *resolver) load(dir string) error {
-	raw, err := os.ReadFile(filepath.Join(dir, fileName))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	var saved map[string]record
-	if err == nil {
-		err = json.Unmarshal(raw, &saved)
-	}
-	if err != nil {
+	if err := jsonfile.Read(filepath.Join(dir, fileName), &saved); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	r.mu.Lock()

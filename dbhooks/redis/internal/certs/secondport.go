@@ -47,12 +47,7 @@ func ReadSecondPort(cfg dbhooks.Config) (p SecondPort, err error) {
 	if cfg.Dir == "" || cfg.Extra[option.TLSCA] != "" {
 		return p, nil
 	}
-	raw, err := os.ReadFile(filepath.Join(cfg.Dir, SecondPortName))
-	if err == nil {
-		err = json.Unmarshal(raw, &p)
-	} else if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
+	err = files.ReadJSON(filepath.Join(cfg.Dir, SecondPortName), &p)
 	return p, err
 }
 

@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/session"
+	"ferryman/internal/host/jsonfile"
 	"ferryman/model"
 )
 
@@ -70,8 +71,7 @@ func (r *Recorder) Record(role Role) error {
 // lastRole returns the newest evidence of the role that a stopped server had during a pause.
 func (r *Recorder) lastRole(st datadir.State, cluster dbhooks.ClusterInfo) Role {
 	var role Role
-	raw, err := os.ReadFile(filepath.Join(r.cfg.Dir, FileName))
-	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
+	if jsonfile.Read(filepath.Join(r.cfg.Dir, FileName), &role) != nil || role.Epoch != st.Epoch {
 		primary := st.Primary && !st.Fenced && st.Epoch >= cluster.Epoch
 		role = Role{Epoch: st.Epoch, Primary: primary, From: st.From}
 	}
