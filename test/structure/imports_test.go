@@ -312,6 +312,7 @@ var folders = []struct {
 		rd + "persistence", rd + "serverconf", rd + "session",
 	}},
 	{rd + "role", []string{
+		rd + "conf",
 		"model", "dbhooks", rd + "datadir", rd + "info", rd + "local", rd + "persistence", rd + "replication",
 		rd + "session",
 	}},
