@@ -51,7 +51,6 @@ type Session struct {
 	current     string
 	results     []result
 	Report      model.Report
-	reportErr   error
 	interrupted bool
 	Checked     int      // keys read back
 	Lost        []string // keys that were missing
@@ -136,7 +135,6 @@ func (p *Session) Until(ctx context.Context, f func(model.Report) error) error {
 func (p *Session) see(r model.Report, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reportErr = err
 	if err != nil {
 		return
 	}
