@@ -225,11 +225,6 @@ func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Re
 	}
 }
 
-// ProbePeer implements dbhooks.PeerProber.
-func (e *Engine) ProbePeer(ctx context.Context, address string) error {
-	return e.dialer.Probe(ctx, address)
-}
-
 // CheckShutdown implements dbhooks.ShutdownChecker.
 func (e *Engine) CheckShutdown(ctx context.Context) (losses []string, err error) {
 	err = e.server.WhileRunning(ctx, func(_ *local.Conn, in info.Fields) error {
