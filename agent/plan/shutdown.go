@@ -94,9 +94,8 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 				With(remedy.Repair(svc.node.Name(), "fix that"))
 		}
 		if !harm.Open() {
-			harm.Code = "shutdown-refused"
-			p.add(harm.Prefixed("the cluster is not being stopped: ").
-				With(remedy.Set("stopped", "false", "publish a desired state without `stopped: true`")).Wait(svc.node.ID()))
+			p.add(wait("shutdown-refused", svc.node.ID(), "the cluster is not being stopped: %s", harm.Wait("").Cause()).
+				With(harm.Remedy, remedy.Set("stopped", "false", "publish a desired state without `stopped: true`")))
 		}
 		if last == nil || !last.Outcome.Done() || last.Since.Before(c.State.Accepted.At) ||
 			c.Now.Sub(last.Outcome.Ended) >= shutdownCheckValid {

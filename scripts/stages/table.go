@@ -243,13 +243,15 @@ var table = []stage{
 			"PostgreSQLLayoutsOnHosts PostgreSQLUnitStartsReadOnly HooksOnHosts TwoClustersAreHandedBack HandBackIsInterrupted"},
 	{name: "PostgreSQL moves from Patroni", covers: postgresCode + "patroni", suite: postgresHosts,
 		tests: "MigrationFromPatroniAndBack", needs: "patroni"},
-	// All scenarios together would fill a run, so the last letter of their names divides them.
+	// All scenarios together would fill a run, so the last letters of their names divide them.
 	{name: "PostgreSQL long scenarios 1", covers: postgresCode + agentCode, suite: postgresHosts,
 		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[a-ms]$"},
 	{name: "PostgreSQL long scenarios 2", covers: postgresCode + agentCode, suite: postgresHosts,
-		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^a-m]$"},
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^d]$"},
 	{name: "PostgreSQL long scenarios 3", covers: postgresCode + agentCode, suite: postgresHosts,
-		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/[^s]$"},
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/([^s]|gs)$"},
+	{name: "PostgreSQL long scenarios 4", covers: postgresCode + agentCode, suite: postgresHosts,
+		tests: "PostgreSQLOnHosts", env: long, flags: "-skip=/([^a-ce-ms]|[^g]s)$"},
 	{name: "PostgreSQL upgrades on hosts", covers: postgresCode + hostCode, suite: postgresHosts,
 		tests: "PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns"},

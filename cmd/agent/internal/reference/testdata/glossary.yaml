@@ -23,6 +23,7 @@ waits:
   failover-candidate: No replica can be promoted safely. Restore more nodes or accept data loss with `ferryman failover`.
   finalize: All nodes are updated. Run `ferryman rollout continue` to finalize the rollout.
   first-commit: After a bootstrap from backups or the promotion of a standby cluster, clients cannot commit yet.
+  failover-postponed: The primary was shut down without a switchover, and its extended lease has not expired.
   flapping: Repeated crashes are delaying a restart, or repeated failovers have suspended automatic failover.
   foreign-data: A node has a database that the cluster did not create. Adopt it or move it away.
   foreign-history: The primary has a timeline or replication ID that the cluster did not start.
@@ -258,6 +259,7 @@ status:
   tls: When the server's certificate expires (`ends`; absent without TLS), and whether a replica does not verify its source (`unverified`).
   unobservable: Why a live server cannot be queried. Also set `running`; the server is left running.
   unsaved: Why recently acknowledged writes might not survive a power failure.
+  volatile: What the running server has and a restart would lose, each with its remedy. Planned restarts wait while it is set.
   version: Database version.
   warnings: Conditions for an operator to fix. They do not make the instance unhealthy.
   work: Progress of a long task, with the description `what` and the sizes `done` and `total`. The agent waits while `done` grows.
