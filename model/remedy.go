@@ -2,8 +2,10 @@ package model
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Remedy lists what an operator can do to end a wait. The zero value is an empty list. Remedies are
@@ -202,5 +204,15 @@ func (a Action) CommandLine() string {
 	add(r.AcceptLoss, "--accept-data-loss")
 	add(r.Revoke, "--revoke")
 	add(r.Resume.Force, "--force")
+	add(r.Consent != "", "--accept", string(r.Consent))
+	add(r.Second, "--second")
+	to := r.Restore
+	add(!to.Time.IsZero(), "--to", to.Time.UTC().Format(time.RFC3339Nano))
+	add(to.Position != 0, "--to", fmt.Sprintf("%X/%08X", to.Position>>32, uint32(to.Position)))
+	add(to.Backup != "", "--to", "backup:"+to.Backup)
+	add(to.RestorePoint != "", "--to", "'point:"+strings.ReplaceAll(to.RestorePoint, "'", `'\''`)+"'")
+	add(to.BeforeXID != 0, "--to", fmt.Sprint("before-xid:", to.BeforeXID))
+	add(to.AfterXID != 0, "--to", fmt.Sprint("after-xid:", to.AfterXID))
+	add(to.FromBackup != "", "--from-backup", to.FromBackup)
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
 }

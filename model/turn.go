@@ -124,7 +124,8 @@ func (s State) ActiveTurn() NodeID {
 }
 
 // HostsHalt stops all work on hosts after a failure, so that the same work does not break the next
-// host. It ends with `ferryman hosts continue`, or with a successful turn of the same node.
+// host. It ends with `ferryman hosts continue`, with a successful turn of the same node or, from
+// FormatConsents on, with the removal of that node.
 type HostsHalt struct {
 	Node NodeID `json:"node"`
 	// Reason names the node, which may have left the cluster since.

@@ -34,6 +34,9 @@ type Node struct {
 	Incompatible string
 	// Rejected is why the node recently failed a switchover's preflight. Successor skips it.
 	Rejected string
+	// StartWithout is set while the database cannot start because the node is unreachable. It says
+	// how to do without the node, whose removal would not help.
+	StartWithout model.Remedy
 }
 
 // Only returns n as if it ran only the named service. An empty name selects the whole node.
@@ -85,8 +88,8 @@ func (n Node) Recovery() model.Remedy {
 	case !n.View.Reachable:
 		recovery = remedy.BringBack(n.Name())
 	}
-	if n.Primary || n.Member.Want == model.WantLeaving {
-		return recovery
+	if n.Primary || n.Member.Want == model.WantLeaving || n.StartWithout != (model.Remedy{}) {
+		return recovery.Or(n.StartWithout)
 	}
 	return recovery.Or(remedy.Leave(n.Name()).To("remove it"))
 }

@@ -13,6 +13,7 @@ type Next struct {
 	Args       model.Args
 	Node       model.NodeID // the operation's node; empty means the node being updated
 	Code, Wait string       // why to wait: a short, stable code and a message
+	Remedy     model.Remedy // what ends that wait; Wait does not include its text
 	Switchover bool
 	Done       bool
 	Failed     string // why the update failed

@@ -95,7 +95,7 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 	case move.Kind == model.MoveTopology && slices.ContainsFunc(a.decision.Steps, func(st model.Step) bool { return disruption.IsStop(&st) }):
 		return nil // likewise
 	case move.Kind == model.MoveBeginPassage && !room.Open(): // Apply asks this even of a node that is down
-		return wait(room.Code, move.Node, "the update of %s is waiting: %s", a.c.Name(move.Node), room.Reason)
+		return room.Prefixed("the update of %s is waiting: ", a.c.Name(move.Node)).Wait(move.Node)
 	case move.Kind == model.MoveBeginPassage && move.Part == model.PartAgents && a.hostRequest:
 		return wait("hosts", move.Node, "the restart of the agent on %s is waiting for the "+
 			"api-server to answer a request for hosts; otherwise the api-server might mistake the "+
@@ -120,7 +120,7 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 func (a *admission) admitStep(st model.Step) *model.Wait {
 	node := a.c.Name(st.Node)
 	if op := operation.ExcludesStep(&a.c.State, st); op != nil {
-		return wait(op.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, op.Explain(&a.c.State, st.Node))
+		return explained(op.Code, op.Explain(&a.c.State, st.Node)).Prefixed("operation %s on %s is waiting: ", st.Op, node).Wait(st.Node)
 	}
 	if op := cmp.Or(a.busy[laneOf(st)], a.busy[affectedLane(st)]); op == st.Op {
 		return nil
@@ -128,7 +128,7 @@ func (a *admission) admitStep(st model.Step) *model.Wait {
 		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, op)
 	}
 	if gate := a.checkBudget(st); !gate.Open() {
-		return wait(gate.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, gate.Reason)
+		return gate.Prefixed("operation %s on %s is waiting: ", st.Op, node).Wait(st.Node)
 	}
 	if a.budget.Count(st); st.Op.Disrupts() {
 		a.taken[st.Node] = true

@@ -8,6 +8,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -58,9 +59,9 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	case len(sets) == 0 || c.State.AwaitsBootstrap() || !hasDatabaseToBackUp(c):
 		return
 	case traits == nil:
-		p.wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them in this "+
-			"configuration; remove the backups block from the desired state, or see "+
-			"the manual's page on backups", c.Engine)
+		p.add(wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them in this "+
+			"configuration", c.Engine).
+			With(remedy.Publish("backups", "remove the backups block from the desired state"), remedy.Other("see the manual's page on backups")))
 		return
 	case !sets[0].Archiving:
 	case c.State.Standby != nil && !slices.ContainsFunc(backupWorkers(c), archivesAsStandby):
@@ -268,8 +269,8 @@ func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs,
 		p.wait("backup", earlier.Node, "%s has failed %s and will be retried in %s",
 			task, facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
 	case len(workers) == 0:
-		p.wait("backup", "", "%s is due and is waiting for a healthy node; repair one that `ferryman nodes` "+
-			"shows as unhealthy", task)
+		p.add(wait("backup", "", "%s is due and is waiting for a healthy node", task).
+			With(remedy.Repair("", "repair one that `ferryman nodes` shows as unhealthy")))
 	case len(idle) > 0:
 		args.Second = s.Second
 		st := backupStep(c, op, chooseWorker(idle, earlier.Failures, earlier.Node), args)
@@ -365,11 +366,11 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *model.Wait {
 	switch traits := backupTraits(c); {
 	case c.State.Restore.Open() && !health.RestoredDatabaseIsStuck(c):
-		return wait("restore", "", "the rollout is waiting: %s", operation.ExplainRestore(&c.State))
+		return explained("restore", operation.ExplainRestore(&c.State)).Prefixed("the rollout is waiting: ").Wait("")
 	case cmp.Or(c.State.Backups, c.State.SecondBackups) == nil || r.Part != model.PartDatabase:
 	case upgradeNeedsBackup(c):
-		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; to upgrade "+
-			"without one, remove backups.maxAgeBeforeUpgrade", c.State.Accepted.Document.Backups.MaxAgeBeforeUpgrade)
+		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old", c.State.Accepted.Document.Backups.MaxAgeBeforeUpgrade).
+			With(remedy.Publish("backups.maxAgeBeforeUpgrade", "remove backups.maxAgeBeforeUpgrade to upgrade without one"))
 	case traits != nil && traits.NotDuringUpgrade && c.Steps.IsRunning(model.OpBackupCreate):
 		return wait("backup", "", "the rollout is waiting for the running backup to finish")
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -29,8 +30,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Ser
 		}
 		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, model.OpInitialise, 0); {
 		case last == nil || last.Outcome.Done() || last.Outcome.Status == model.StatusFailed:
-			p.wait("foreign-data", other.ID(), "%s has a database that this cluster did not create; "+
-				"run `ferryman adopt %[1]s` to use it, or move its data directory away", other.Name())
+			p.add(wait("foreign-data", other.ID(), "%s has a database that this cluster did not create", other.Name()).
+				With(adoptOrDiscard(other.Name())))
 		case other.ID() == n.ID():
 			// An attempt that timed out or was cancelled may have created these data, so retry it.
 			p.attempt(c, create, 0)
@@ -85,13 +86,13 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 		return
 	}
 	if runsWithoutDatabase(n) {
-		p.wait("no-primary", n.ID(), "the cluster's only database was on %s, which no longer has it; put its data "+
-			"back, or adopt another node's database with `ferryman adopt NODE`", n.Name())
+		p.add(wait("no-primary", n.ID(), "the cluster's only database was on %s, which no longer has it", n.Name()).
+			With(remedy.Repair(n.Name(), "put its data back"), adoptAnother))
 		return
 	}
-	p.wait("no-primary", c.State.Founder, "the cluster's only database is on %s, and is unreachable or "+
-		"not running; bring it back, or adopt another node's database with `ferryman adopt NODE`",
-		c.Name(c.State.Founder))
+	p.add(wait("no-primary", c.State.Founder, "the cluster's only database is on %s, and is unreachable or "+
+		"not running",
+		c.Name(c.State.Founder)).With(remedy.BringBack(c.Name(c.State.Founder)), adoptAnother))
 }
 
 // runsWithoutDatabase reports whether the service on n that could be the primary is up and empty.

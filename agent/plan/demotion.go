@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -77,8 +78,8 @@ func lastRepositoryCheck(c *facts.Cluster) *model.Step {
 // whyNotDemoting returns what a requested demotion is waiting for.
 func whyNotDemoting(c *facts.Cluster) *model.Wait {
 	if gate := checkFence(c); !gate.Open() {
-		return wait("standby-demotion", c.State.Primary.Node, "the demotion must stop the database on %s and is "+
-			"waiting: %s", c.PrimaryName(), gate.Reason)
+		gate.Code = "standby-demotion"
+		return gate.Prefixed("the demotion must stop the database on %s and is waiting: ", c.PrimaryName()).Wait(c.State.Primary.Node)
 	}
 	if !demotionAwaitsRepository(c) || !c.PrimaryService().LastKnown().Writable {
 		return wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
@@ -89,6 +90,7 @@ func whyNotDemoting(c *facts.Cluster) *model.Wait {
 		failure = cmp.Or(failure, archive.Error)
 	}
 	return wait("standby-demotion", c.State.Primary.Node, "the cluster keeps accepting writes until the primary "+
-		"has archived its WAL%s; if that fails, repair the repository, or publish a desired state without "+
-		"the backups block or the standby block", upgrade.Detail(model.Brief(failure)))
+		"has archived its WAL%s", upgrade.Detail(model.Brief(failure))).
+		With(remedy.Other("repair the repository").If("that fails"),
+			remedy.Publish("", "publish a desired state without the backups block or the standby block"))
 }

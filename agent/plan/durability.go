@@ -6,6 +6,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -29,8 +30,8 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch {
 	case !svc.Traits.Can(model.OpSync):
 		if db.Durability != model.DurabilityLocal {
-			p.wait("durability", n.ID(), "database.durability is %s, but the %s engine does not support synchronous "+
-				"replication; set it to local", db.Durability, c.Engine)
+			p.add(wait("durability", n.ID(), "database.durability is %s, but the %s engine does not support synchronous "+
+				"replication", db.Durability, c.Engine).With(remedy.Set("database.durability", "local", "set it to local")))
 		}
 		return
 	case in.Unobservable != "":
@@ -51,8 +52,9 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		attemptSync(c, p, setting)
 	}
 	if db.SyncAcrossZones && !c.SyncsAcrossZones(n.ID()) {
-		p.wait("durability", n.ID(), "database.syncAcrossZones is not in effect, because too few replicas are known "+
-			"to be outside the zone of the primary %s; add a node in another zone, or set node.zone on every node", n.Name())
+		p.add(wait("durability", n.ID(), "database.syncAcrossZones is not in effect, because too few replicas are known "+
+			"to be outside the zone of the primary %s", n.Name()).
+			With(remedy.AddNode("add a node in another zone"), remedy.Other("set node.zone on every node")))
 	}
 	switch {
 	case current < wanted:
@@ -64,13 +66,16 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"the primary fails now, recent writes may be lost",
 			n.Name(), facts.Count(current, "synchronous replica"), wanted, since)
 	case available < wanted && db.Durability == model.DurabilityRequired:
-		remedy := "bring a replica back"
-		if m := c.State.Major; m.In(model.MajorReversible) {
-			remedy += ", make " + c.Name(m.Reserve) + " one with `ferryman rollout release-reserve`"
+		more := bringReplicaBack
+		if c.State.Accepted.Document.Nodes <= wanted {
+			more = moreNodes
 		}
-		p.wait("writes-wait", n.ID(), "commits on %s are blocked: database.durability is required, and too few "+
-			"synchronous replicas are connected (%d of %d); %s, or publish a desired state "+
-			"with durability: preferred", n.Name(), available, wanted, remedy)
+		if m := c.State.Major; m.In(model.MajorReversible) {
+			more = more.Or(remedy.Run(model.RequestReleaseReserve).To("make " + c.Name(m.Reserve) + " one"))
+		}
+		p.add(wait("writes-wait", n.ID(), "commits on %s are blocked: database.durability is required, and too few "+
+			"synchronous replicas are connected (%d of %d)", n.Name(), available, wanted).
+			With(more, preferDurability))
 	}
 }
 

@@ -31,17 +31,18 @@ func failBack(c *facts.Cluster, p *proposal) {
 		return
 	}
 	to, why, ok := successor.BestLossless(c, c.PrimaryService().Selected)
+	now := switchOverAnyway(c)
 	switch postponed := whyFailbackPostponed(c); {
 	case postponed != "":
-		why = postponed + "; to switch over now, run `ferryman switchover`"
+		why, now = postponed, switchOver(c).To("switch over now")
 	case ok && !isPreferred(to):
-		why = "that node is not ready to take over; see `ferryman nodes`"
+		why, now = "that node is not ready to take over; see `ferryman nodes`", model.Remedy{}
 	case ok:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: "failback to the preferred node"})
 		return
 	}
-	p.wait("failback", s.Primary.Node, "the failback from %s to a node with a higher failoverPriority is waiting: %s",
-		c.PrimaryName(), why)
+	p.add(wait("failback", s.Primary.Node, "the failback from %s to a node with a higher failoverPriority is waiting: %s",
+		c.PrimaryName(), why).With(now))
 }
 
 // whyFailbackPostponed returns why this is not the time for a failback, or "". It is never urgent,

@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/facts/survey"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/rules/election"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -51,8 +52,9 @@ func runFailover(c *facts.Cluster, p *proposal) {
 		p.wait("survey", "", "the failover is collecting the nodes' replication positions to find the "+
 			"most advanced replica")
 	case reloading != nil:
-		p.wait("survey", reloading.ID(), "the failover is waiting for %s, which had later writes before it restarted, "+
-			"to load its data; to give them up, name another node with `ferryman failover NODE`", reloading.Name())
+		p.add(wait("survey", reloading.ID(), "the failover is waiting for %s, which had later writes before it restarted, "+
+			"to load its data", reloading.Name()).
+			With(remedy.RunFor(model.RequestFailover, model.AnyNode).To("promote another node and give them up")))
 	case v.Outcome == election.Promote && f.lateAfterRestart() != nil:
 		late := f.lateAfterRestart()
 		p.wait("survey", late.ID(), "all databases have been down, so the failover is waiting up to %s for %s, "+
@@ -87,14 +89,13 @@ func leaseRemaining(c *facts.Cluster) time.Duration {
 	return max(0, c.State.Primary.Lease.Over()-c.View.Lease.Quiet.Std())
 }
 
-// describeExtendedLease returns when the primary's lease expires and how to fail over sooner, or ""
-// unless the lease has been extended far beyond leaseTTL.
+// describeExtendedLease returns when the primary's lease expires if it has been extended far beyond
+// leaseTTL, or "".
 func describeExtendedLease(c *facts.Cluster) string {
 	if !c.LeaseEnforced() || c.State.Primary.Lease.Longest <= model.MaxLeaseTTL || leaseRemaining(c) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("its lease was extended for maintenance, so no replica can be promoted before %s (in %s); "+
-		"if its host is certainly down, run `ferryman failover --primary-is-dead`",
+	return fmt.Sprintf("its lease was extended for maintenance, so no replica can be promoted before %s (in %s)",
 		facts.Clock(c.Now.Add(leaseRemaining(c))), leaseRemaining(c).Round(time.Second))
 }
 
@@ -104,16 +105,17 @@ func (f failover) fence(p *proposal) {
 	c := f.c
 	switch extended := describeExtendedLease(c); {
 	case extended != "":
-		p.wait("lease", f.From, "the failover is waiting for the old primary %s: %s", c.Name(f.From), extended)
+		p.add(wait("lease", f.From, "the failover is waiting for the old primary %s: %s", c.Name(f.From), extended).
+			With(replaceLostPrimary(c)))
 	case c.LeaseEnforced():
 		p.wait("lease", f.From, "the failover is waiting for the lease of the old primary %s to expire in %s",
 			c.Name(f.From), leaseRemaining(c).Round(time.Millisecond))
 	case f.Cause == model.CauseForced:
-		p.wait("step", f.From, "the failover is fencing the old primary %s; if that keeps failing, power off "+
-			"its host and run `ferryman failover --primary-is-dead`", c.Name(f.From))
+		p.add(wait("step", f.From, "the failover is fencing the old primary %s", c.Name(f.From)).
+			With(remedy.ReplacePrimary(c.Name(f.From), "").If("that keeps failing")))
 	default:
-		p.wait("step", f.From, "the failover is fencing the old primary %s; if that keeps failing, stop its "+
-			"database or power off its host", c.Name(f.From))
+		p.add(wait("step", f.From, "the failover is fencing the old primary %s", c.Name(f.From)).
+			With(remedy.Manual(model.ActionStop, c.Name(f.From), "stop its database or power off its host").If("that keeps failing")))
 	}
 	if n, _ := c.Node(f.From); n.View.Reachable {
 		f.cancelObsoleteSteps(p, f.From, 0)
@@ -147,9 +149,10 @@ func (f failover) catchUp(p *proposal) {
 // askOperator reports why no node can be promoted without an operator.
 func (f failover) askOperator(p *proposal) {
 	nodes := append(f.election.Positions(), f.election.Unanswered()...)
-	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); %s",
-		f.c.Name(f.From), f.verdict.Reason, strings.Join(nodes, "; "), remedyForPrimary(f.c,
-			"bring more nodes back, or accept possible data loss with `ferryman failover NODE --primary-is-dead`"))
+	w := wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s)",
+		f.c.Name(f.From), f.verdict.Reason, strings.Join(nodes, "; "))
+	p.add(adviseOnPrimary(f.c, w, f.verdict.Remedy, remedy.Manual(model.ActionBringBack, "", "bring more nodes back"),
+		remedy.ForceFailover(model.AnyNode)))
 }
 
 // commit gives the next epoch to the winner, and records the evidence and any data loss.

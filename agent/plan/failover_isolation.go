@@ -5,6 +5,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/survey"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -61,7 +62,8 @@ func reportIsolation(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		return
 	}
 	if why := whyIsolatedPrimaryStays(c); why != "" {
-		p.wait("primary-isolated", n.ID(), "%s; the primary keeps its role because %s; check the network and the "+
-			"firewall or, if clients cannot write, run `ferryman failover`", isolation, why)
+		p.add(wait("primary-isolated", n.ID(), "%s; the primary keeps its role because %s", isolation, why).
+			With(remedy.Repair(n.Name(), "check the network and the firewall"),
+				remedy.Send(model.Request{Kind: model.RequestFailover, AcceptLoss: true}).If("clients cannot write")))
 	}
 }

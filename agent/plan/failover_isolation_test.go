@@ -218,7 +218,7 @@ func TestPreviewForcedFailover(t *testing.T) {
 func TestExtendedLeaseOfLostPrimaryIsNamed(t *testing.T) {
 	t.Parallel()
 	x := watched(3).lease(900*second, 900*second, true).silent("n1", time.Minute).unrenewedFor(90 * time.Second)
-	const want = "before 12:15:00 UTC (in 15m0s); if its host is certainly down, run `ferryman failover --primary-is-dead`"
+	const want = "before 12:15:00 UTC (in 15m0s); if its host is lost, make sure that n1 is down, then run `ferryman failover --primary-is-dead`"
 	if got := waits(plan.Next(x.s, x.v, t0)); !strings.Contains(got, want) {
 		t.Errorf("got waits %s, want %q", got, want)
 	}

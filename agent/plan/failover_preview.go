@@ -55,7 +55,7 @@ func CheckFailoverDelay(r model.Report) error {
 	c := facts.New(r.State, r.View, r.Time)
 	fenced := r.State.Failover != nil && r.State.Failover.Proof != ""
 	if extended := describeExtendedLease(c); extended != "" && !c.PrimaryReachable() && !fenced {
-		return fmt.Errorf("%w: the primary %s is unreachable, but %s", model.ErrRefused, c.PrimaryName(), extended)
+		return fmt.Errorf("%w: the primary %s is unreachable, but %s%s", model.ErrRefused, c.PrimaryName(), extended, replaceLostPrimary(c))
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/survey"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -30,22 +31,22 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (begin *model.Transition,
 				return nil, nil
 			}
 		} else if why := survey.WhyNoFailoverCandidate(c); why != "" {
-			remedy := "fix the primary or a replica"
+			fix := "fix the primary or a replica"
 			if svc := c.PrimaryService(); svc.Traits.TellsDown && svc.Up() && !svc.LastKnown().Running && !svc.LastKnown().DiskFailed {
-				remedy += " (a hung server is restarted once you kill its processes)"
+				fix += " (a hung server is restarted once you kill its processes)"
 			}
-			return nil, wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
-				"promoted safely: %s; %s", n.Name(), failure, upgrade.Detail(c.PrimaryService().LastKnown().LastError), why,
-				remedyForPrimary(c, remedy+", or accept possible data loss: stop it and run `ferryman failover NODE --primary-is-dead`"))
+			w := wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
+				"promoted safely: %s", n.Name(), failure, upgrade.Detail(c.PrimaryService().LastKnown().LastError), why)
+			return nil, adviseOnPrimary(c, w, remedy.Repair("", fix), remedy.ReplacePrimary(n.Name(), model.AnyNode))
 		}
 	}
 	if keepsRoleInTurn(c) {
-		return nil, wait("turn", n.ID(), "the primary %s is down during its host's turn, whose outage was accepted; "+
-			"to allow a failover, run `ferryman hosts cancel %[1]s`", n.Name())
+		return nil, wait("turn", n.ID(), "the primary %s is down during its host's turn, whose outage was accepted", n.Name()).
+			With(remedy.RunFor(model.RequestCancelTurn, n.Name()).To("allow a failover"))
 	}
 	if suspended := c.State.FailoverSuspension(c.Now); suspended != "" {
-		return nil, wait("flapping", n.ID(), "the primary %s has failed (%s), but %s; find the cause, then "+
-			"run `ferryman failover` to allow the next one", n.Name(), failure, suspended)
+		return nil, wait("flapping", n.ID(), "the primary %s has failed (%s), but %s", n.Name(), failure, suspended).
+			With(remedy.Repair(n.Name(), "find the cause").Then(remedy.Run(model.RequestFailover).To("allow the next one")))
 	}
 	if cause == "" && n.View.Status.LeaseLapsed {
 		cause = model.CauseLeaseExpired

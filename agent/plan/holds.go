@@ -5,6 +5,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -21,8 +22,8 @@ func expireHolds(c *facts.Cluster, p *proposal) {
 }
 
 func reportFreeze(c *facts.Cluster, p *proposal) {
-	p.wait("frozen", "", "the cluster was frozen by %s; run `ferryman unfreeze` to end the freeze",
-		holdOwner(c.State.Frozen))
+	p.add(wait("frozen", "", "the cluster was frozen by %s",
+		holdOwner(c.State.Frozen)).With(remedy.Run(model.RequestUnfreeze).To("end the freeze")))
 }
 
 // holdOwner returns who placed a hold, followed by the reason if there is one.
@@ -81,8 +82,8 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 		n, _ := c.Node(st.Node)
 		return !st.Op.ByLeader() && (onlyWaits || st.Op.InBackupLane() || c.UnreachableFor(n) >= facts.ReportGrace)
 	})
-	p.wait("unmanaged", "", "Ferryman was paused by %s and is not managing the databases; "+
-		"run `ferryman resume` to end the pause", holdOwner(c.State.Unmanaged))
+	p.add(wait("unmanaged", "", "Ferryman was paused by %s and is not managing the databases", holdOwner(c.State.Unmanaged)).
+		With(remedy.Run(model.RequestManage).To("end the pause")))
 }
 
 // claimPrimary promotes a primary that became writable without a promotion, during a pause or after

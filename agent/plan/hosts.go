@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -23,7 +24,8 @@ func startHostTasks(c *facts.Cluster, p *proposal) {
 	switch {
 	case s.Format < model.FormatHosts || s.Accepted == nil:
 	case s.HostsHalt != nil:
-		p.wait("hosts-halted", s.HostsHalt.Node, "%s", s.HostsHalt)
+		p.add(wait("hosts-halted", s.HostsHalt.Node, "work on the hosts is halted: %s", s.HostsHalt.Reason).
+			With(remedy.FixCause(s.Members[s.HostsHalt.Node].Name).Then(remedy.Run(model.RequestContinueHosts))))
 	case len(s.Turns) > 0 || s.Shutdown != nil || s.WantsStop():
 	case s.Pass.Open():
 		advancePass(c, p)
@@ -77,7 +79,7 @@ func advancePass(c *facts.Cluster, p *proposal) {
 		p.move(model.Transition{Kind: model.MoveHaltHosts, Node: next.Node,
 			Reason: "the update could not be started in three attempts" + upgrade.Detail(attempts.LastReason())})
 	case !gate.Open():
-		p.wait(gate.Code, "", "the pass over the hosts is waiting: %s", gate.Reason)
+		p.add(gate.Prefixed("the pass over the hosts is waiting: ").Wait(""))
 	default:
 		p.attempt(c, next, pass.FirstStep)
 	}
@@ -91,7 +93,8 @@ func checkHosts(c *facts.Cluster, p *proposal, pending []upgrade.Node) {
 		check := hostTask(model.OpHostCheck, n)
 		switch host := n.View.Status.Host; {
 		case !n.View.Reachable:
-			p.wait("unreachable", n.ID(), "the pass over the hosts is waiting for %s: %s%s", n.Name(), n.Down, n.Remedy())
+			p.add(wait("unreachable", n.ID(), "the pass over the hosts is waiting for %s: %s", n.Name(), n.Down).
+				With(n.Recovery()))
 		case host == nil || !host.UpdateProgram:
 			unwilling = append(unwilling, n.Name())
 		case !c.Steps.AttemptsOf(check, c.State.Pass.FirstStep).AnyDone():
@@ -99,9 +102,10 @@ func checkHosts(c *facts.Cluster, p *proposal, pending []upgrade.Node) {
 		}
 	}
 	if len(unwilling) > 0 {
-		p.wait("hosts-not-enabled", "", "the pass over the hosts is waiting, because root has installed no host-update "+
-			"program beside agent.yaml on %s; install one there, list the nodes in hosts.exclude, or run "+
-			"`ferryman hosts abort`", strings.Join(unwilling, ", "))
+		p.add(wait("hosts-not-enabled", "", "the pass over the hosts is waiting, because root has installed no host-update "+
+			"program beside agent.yaml on %s", strings.Join(unwilling, ", ")).
+			With(remedy.Other("install one there"), remedy.Publish("hosts.exclude", "list the nodes in hosts.exclude"),
+				remedy.Run(model.RequestAbortHosts)))
 	}
 }
 
@@ -115,8 +119,8 @@ func passBakeGate(c *facts.Cluster) upgrade.Gate {
 		n, member := c.Node(done.Node)
 		unproven := member && len(n.Member.Services) > 0 && !n.HealthyFor(model.PartDatabase, bake, c.Now)
 		if unproven || c.Now.Sub(done.At) < bake.Std() {
-			return upgrade.Closed("bake", "the canary %s must be healthy for %s (rollout.bake)%s; run "+
-				"`ferryman hosts continue` to skip the wait", c.Name(done.Node), bake, upgrade.Detail(n.Down))
+			return upgrade.Closed("bake", "the canary %s must be healthy for %s (rollout.bake)%s", c.Name(done.Node), bake, upgrade.Detail(n.Down)).
+				With(remedy.Run(model.RequestContinueHosts).To("skip the wait"))
 		}
 	}
 	return upgrade.Gate{}
@@ -144,7 +148,7 @@ func startDueTask(c *facts.Cluster, p *proposal) {
 			next := hostTask(task.op, n)
 			switch last, gate := c.Steps.AttemptsOf(next, 0).Last(), hostTaskGate(c); {
 			case !gate.Open():
-				p.wait(gate.Code, n.ID(), "the %s of host %s is waiting: %s", task.name, n.Name(), gate.Reason)
+				p.add(gate.Prefixed("the %s of host %s is waiting: ", task.name, n.Name()).Wait(n.ID()))
 			case last != nil && !last.Open() && c.Now.Sub(last.Outcome.Ended) < hostTaskRetry:
 				p.wait("backoff", n.ID(), "the %s of host %s will be tried again at %s%s", task.name, n.Name(),
 					facts.Clock(last.Outcome.Ended.Add(hostTaskRetry)), upgrade.Detail(last.Outcome.Reason))

@@ -32,16 +32,16 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			p.move(model.Transition{Kind: model.MoveLease})
 		}
 	case lease == nil && voters < 3:
-		p.wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
-			"quorum when one node fails; add a node or a witness", facts.Count(voters, "voter"))
+		p.add(wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
+			"quorum when one node fails", facts.Count(voters, "voter")).With(addVoter))
 	case lease == nil:
 		offer := model.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
 		p.move(model.Transition{Kind: model.MoveLease, Node: n.ID(), Lease: &offer})
 	default:
 		if voters < 3 {
-			p.wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
-				"fenced and no failover will be possible; add a node or a witness",
-				facts.Count(voters, "voter"), n.Name())
+			p.add(wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
+				"fenced and no failover will be possible",
+				facts.Count(voters, "voter"), n.Name()).With(addVoter))
 		}
 		updateLease(c, p, n, *lease)
 		moveLeaderOffPrimary(c, p, n)

@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -216,7 +217,9 @@ func TestPostponedFailoverNamesItsCommandAndCost(t *testing.T) {
 		for _, name := range []string{"n2", "n3"} {
 			x.instance(name, func(in *instance) { in.Streaming = streaming })
 		}
-		got := waits(plan.Next(x.s, x.v, t0))
+		d := plan.Next(x.s, x.v, t0)
+		d.Waits = slices.DeleteFunc(d.Waits, func(w model.Wait) bool { return w.Code != "failover-postponed" })
+		got := waits(d)
 		for _, want := range []string{"failover-postponed", "would lose logical replication slot cdc", "to accept possible data loss"} {
 			if strings.Contains(got, want) == streaming {
 				t.Errorf("streaming is %t, and the waits are %s; check %q", streaming, got, want)

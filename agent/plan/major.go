@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -69,16 +70,16 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	case r.Status == model.PartReverting:
 		movePart(p, r, model.PartReverted, r.Reason)
 	case m.IsReserve(m.Reserve) && r.To.Major() == m.From.Major():
-		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
-			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
+		p.add(wait("major-undo", "", "version %s cannot read the converted data", r.To.Target.Version).
+			With(remedy.Run(model.RequestUndoMajor).To("return to it"), publishVersion(r.From.Target.Version)))
 	case !c.State.Converted(r.PartProgress):
-		p.wait("major-undo", "", "version %s cannot read the cluster's data, and only a backup leads back to it; "+
-			"publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
+		p.add(wait("major-undo", "", "version %s cannot read the cluster's data, and only a backup leads back to it", r.To.Target.Version).
+			With(publishVersion(r.From.Target.Version)))
 	case !m.Analyzed:
 		p.wait("major-upgrade", "", "the rollout will be complete when all tables have statistics again")
 	case late != nil:
-		p.wait("major-upgrade", late.ID(), "the rollout will be complete when %s is healthy on version %s%s",
-			late.Name(), m.To.Target.Version, late.Remedy())
+		p.add(wait("major-upgrade", late.ID(), "the rollout will be complete when %s is healthy on version %s",
+			late.Name(), m.To.Target.Version).With(late.Recovery()))
 	default:
 		movePart(p, r, model.PartComplete, "")
 	}
@@ -93,14 +94,15 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 		movePart(p, r, model.PartHalted, "a major upgrade is not supported by an older agent in this cluster; "+
 			"upgrade all agents in a rollout of their own first")
 	case m != nil && m.IsReserve(m.Reserve):
-		p.wait("major-upgrade", m.Reserve, "the major upgrade to %s cannot begin while %s is the reserve of the "+
-			"previous one; run `ferryman rollout release-reserve`", r.To.Target.Version, c.Name(m.Reserve))
+		p.add(wait("major-upgrade", m.Reserve, "the major upgrade to %s cannot begin while %s is the reserve of the "+
+			"previous one", r.To.Target.Version, c.Name(m.Reserve)).With(remedy.Run(model.RequestReleaseReserve)))
 	case m.Open() || m != nil && len(m.Nodes) > 0:
-		p.wait("major-upgrade", "", "the major upgrade to %s will begin once the previous one has ended on all nodes; "+
-			"if version %s does not work, first publish another release of its major version",
-			r.To.Target.Version, r.From.Target.Version)
+		p.add(wait("major-upgrade", "", "the major upgrade to %s will begin once the previous one has ended on all nodes",
+			r.To.Target.Version).
+			With(remedy.Publish("database.version", "first publish another release of its major version").
+				If("version " + r.From.Target.Version + " does not work")))
 	case !gate.Open():
-		p.wait(gate.Code, "", "%s", gate.Reason)
+		p.add(gate.Wait(""))
 	case m != nil && !m.Fenced.IsZero() && !health.PrimaryHealthy(c): // hooks need m to see the downtime end
 		p.wait("major-upgrade", c.State.Primary.Node, "the major upgrade to %s will begin once the primary accepts "+
 			"writes", r.To.Target.Version)
@@ -210,8 +212,8 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 	case n.Suffrage == "" || n.Member.Lost:
 	case !n.View.Reachable:
 		if stage != model.StageUpgraded {
-			p.wait("major-upgrade", n.ID(), "the major upgrade has yet to deal with the data on %s, which is "+
-				"unreachable%s", n.Name(), n.Remedy())
+			p.add(wait("major-upgrade", n.ID(), "the major upgrade has yet to deal with the data on %s, which is "+
+				"unreachable", n.Name()).With(n.Recovery()))
 		}
 	case stage == model.StageReverting && !m.Holds(n.ID()) && health.RoleChange(c) != "": // it would occupy the lane
 	case stage == model.StageReverting:
@@ -267,8 +269,8 @@ func (m major) adviseOnStuckPrimary(p *proposal) {
 	c, primary := m.c, m.c.State.Primary.Node
 	if m.Holds(primary) && !majorMayRestorePrimary(c) && !c.LeaseEnforced() && len(c.State.Holders()) > 0 &&
 		!c.PrimaryService().LastKnown().Writable && c.State.Failover == nil {
-		p.wait("primary-down", primary, "the primary %s cannot be started after the major upgrade, and failover is "+
-			"manual; fix it, or run `ferryman failover --primary-is-dead`", c.PrimaryName())
+		p.add(wait("primary-down", primary, "the primary %s cannot be started after the major upgrade, and failover is "+
+			"manual", c.PrimaryName()).With(remedy.Repair(c.PrimaryName(), "fix it"), remedy.ForceFailover("")))
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -19,7 +20,7 @@ import (
 // preparation itself may be disturbing the cluster.
 const maxPreparations = 5
 
-const orAbort = "; `ferryman rollout abort` cancels the upgrade"
+var cancelUpgrade = remedy.Run(model.RequestAbort).To("cancel the upgrade")
 
 // rehearse has every node try the upgrade while the cluster serves.
 func (m major) rehearse(p *proposal) {
@@ -45,8 +46,8 @@ func (m major) rehearse(p *proposal) {
 		}
 		switch why := m.failure(st, facts.MaxAttempts); {
 		case n.Down != "" && !m.isStrandedStandby(n) || n.Suffrage == "":
-			p.wait("major-upgrade", n.ID(), "the rehearsal of the major upgrade is waiting for %s: %s%s",
-				n.Name(), cmp.Or(n.Down, "it is joining"), n.Remedy()+orAbort)
+			p.add(wait("major-upgrade", n.ID(), "the rehearsal of the major upgrade is waiting for %s: %s",
+				n.Name(), cmp.Or(n.Down, "it is joining")).With(n.Recovery(), cancelUpgrade))
 		case why != "":
 			failure = why
 		default:
@@ -132,22 +133,22 @@ func (m major) awaitApproval(p *proposal) {
 		if all := m.Risks(); len(all) > 0 {
 			risks = "; note that " + strings.Join(all, "; ")
 		}
-		p.wait("major-approval", "", "the rehearsal of the major upgrade to %s passed, and writes will be blocked for "+
-			"about %s%s; run `ferryman rollout continue` to upgrade, or `ferryman rollout abort` to cancel",
-			m.To.Target.Version, m.Downtime(), risks)
-	case m.Reserve != "" && reserve == "" && gate.Open() && obstacle == "":
+		p.add(wait("major-approval", "", "the rehearsal of the major upgrade to %s passed, and writes will be blocked for "+
+			"about %s%s",
+			m.To.Target.Version, m.Downtime(), risks).With(remedy.Run(model.RequestContinue).To("upgrade"), cancelUpgrade))
+	case m.Reserve != "" && reserve == "" && gate.Open() && obstacle.Open():
 		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more; "+
 			"add or repair a replica before the next attempt")
 	case m.awaitsBackup(backups):
-		var failure string
+		w := wait("backup", "", "the major upgrade is waiting for a fresh backup")
 		if reason := cmp.Or(backups.Prepare.Error, backups.Create.Error); reason != "" {
-			failure = ": " + model.Brief(reason) + "; fix that" + orAbort
+			w = wait(w.Code, "", "%s: %s", w.Reason, model.Brief(reason)).With(remedy.FixCause(""), cancelUpgrade)
 		}
-		p.wait("backup", "", "the major upgrade is waiting for a fresh backup%s", failure)
+		p.add(w)
 	case !gate.Open():
-		p.wait(gate.Code, "", "%s", gate.Reason)
-	case obstacle != "":
-		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", obstacle)
+		p.add(gate.Wait(""))
+	case !obstacle.Open():
+		p.add(obstacle.Prefixed("the major upgrade is waiting: ").Wait(""))
 	case len(m.Nodes) > 0: // advanceNode is taking the last preparation back
 	case delay > 0:
 		p.wait("backoff", "", "the preparation of the major upgrade will be repeated in %s", delay.Round(time.Second))
@@ -173,36 +174,38 @@ func (m major) takenBack() int {
 	})
 }
 
-// whyNotReady returns why the databases may not be stopped for the upgrade now, or "". brief
+// whyNotReady returns whether the databases may be stopped for the upgrade now. brief
 // reports that the reason is likely to pass without any database being touched.
-func (m major) whyNotReady() (why string, brief bool) {
+func (m major) whyNotReady() (why upgrade.Gate, brief bool) {
 	c := m.c
+	closed := func(text string) upgrade.Gate { return upgrade.Closed("major-upgrade", "%s", text) }
 	if op := operation.Conflict(health.Operations(c), operation.MajorFence); op != nil {
-		return op.Explain(&c.State), false
+		return explained("major-upgrade", op.Explain(&c.State)), false
 	}
 	for _, n := range c.Nodes {
 		_, requested := c.State.NodeRequests[n.ID()]
 		harm := disruption.Harmless(c, disruption.Action{Node: n.ID(), Purpose: disruption.Update})
 		switch svc := c.ServiceOn(n); {
 		case n.Member.Want == model.WantLeaving:
-			return n.Name() + " is leaving the cluster", false
+			return closed(n.Name() + " is leaving the cluster"), false
 		case n.Member.Witness:
 		case requested:
-			return n.Name() + " has a pending restart or reinit", false
+			return closed(n.Name() + " has a pending restart or reinit"), false
 		case !n.View.Reachable && c.UnreachableFor(n) < majorAbsenceGrace:
-			why = n.Name() + " is not responding"
+			why = closed(n.Name() + " is not responding")
 		case n.Down != "":
-			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
+			return closed(n.Name() + " is unavailable: " + n.Down).With(n.Recovery()), false
 		case !n.Primary && c.State.Standby == nil && !upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
-			return n.Name() + " is not replicating from the primary yet; `ferryman status` shows why", false
+			return closed(n.Name() + " is not replicating from the primary yet; `ferryman status` shows why"), false
 		case !harm.Open():
-			return harm.Reason, false
+			harm.Code = "major-upgrade"
+			return harm, false
 		case n.Suffrage == "" || !n.View.CaughtUp:
-			why = "the agent on " + n.Name() + " has not caught up with the Raft log"
+			why = closed("the agent on " + n.Name() + " has not caught up with the Raft log")
 		}
 	}
-	if why == "" && (!health.PrimaryHealthy(c) || c.State.Stale()) {
-		return "the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending", false
+	if why.Open() && (!health.PrimaryHealthy(c) || c.State.Stale()) {
+		return closed("the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending"), false
 	}
 	return why, true
 }
@@ -211,7 +214,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 // disturbance in the meantime reverts the preparation, which is repeated later.
 func (m major) prepare(p *proposal) {
 	c := m.c
-	why, brief := m.whyNotReady()
+	gate, brief := m.whyNotReady()
+	why := gate.Reason
 	joined := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return m.Nodes[n.ID()] == "" })
 	if m.Epoch != c.State.Primary.Epoch || joined || m.Reserve != "" && m.Nodes[m.Reserve] == "" {
 		why, brief = "the primary or the members have changed", false

@@ -3,6 +3,7 @@ package plan
 import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -17,10 +18,10 @@ func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 	case c.State.Standby == nil || m.Source != "":
 		m.enter(p, model.MajorFailed, "the cluster was promoted or demoted after the rehearsal")
 	case m.Approved.IsZero():
-		p.wait("major-approval", "", "the nodes of this standby cluster can run %s; run `ferryman rollout continue` to "+
-			"clone them again one at a time, or `ferryman rollout abort` to cancel", m.To.Target.Version)
+		p.add(wait("major-approval", "", "the nodes of this standby cluster can run %s", m.To.Target.Version).
+			With(remedy.Run(model.RequestContinue).To("clone them again one at a time"), cancelUpgrade))
 	case !gate.Open():
-		p.wait(gate.Code, "", "%s", gate.Reason)
+		p.add(gate.Wait(""))
 	case c.State.PendingPromotion() == nil && !c.State.Stale():
 		m.enter(p, model.MajorComplete, "")
 	}

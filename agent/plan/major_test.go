@@ -136,7 +136,7 @@ func TestMajorUpgradeBeforeTheDowntime(t *testing.T) {
 			document(func(d *model.Document) { d.Database.SyncReplicas = 2 }), "failed n3", ""},
 		{"the preparation waits while a node is down", approved().stopped("n2"), "", "n2 is unavailable"},
 		{"the preparation waits for a fresh backup", backedUp("on", model.BackupAttempts{Step: 5, Requested: 6}), "", "waiting for a fresh backup"},
-		{"the preparation waits while the backup fails", backedUp("on", model.BackupAttempts{Requested: 6, Error: "no space"}), "", "no space; fix that"},
+		{"the preparation waits while the backup fails", backedUp("on", model.BackupAttempts{Requested: 6, Error: "no space"}), "", "no space; fix the cause"},
 		{"the preparation begins once the backup is taken", backedUp("on", model.BackupAttempts{Step: 7, Requested: 6}), "preparing n3", ""},
 		{"no backup is awaited if archiving is not enabled yet", backedUp("", model.BackupAttempts{Requested: 6}), "preparing n3", ""},
 		{"the conversion begins once all nodes are prepared", ready(), "converting", ""},

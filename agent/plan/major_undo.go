@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -49,15 +50,12 @@ func (m major) watchReserve(p *proposal) {
 	switch {
 	case !m.In(model.MajorFinishing, model.MajorReversible) || c.State.Frozen != nil:
 	case m.primaryIsStranded():
-		var consent string
-		if !c.State.NeverServed() {
-			consent = " --accept-data-loss"
-		}
-		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major%s` makes the "+
-			"reserve %s the primary", m.To.Target.Version, consent, c.Name(m.Reserve))
+		undo := remedy.Send(model.Request{Kind: model.RequestUndoMajor, AcceptLoss: !c.State.NeverServed()})
+		p.add(wait("reserve", m.Reserve, "there is no healthy primary after the major upgrade").
+			With(undo.If("no node can run version " + m.To.Target.Version).To("make the reserve " + c.Name(m.Reserve) + " the primary")))
 	case m.In(model.MajorReversible) && health.RoleChange(c) == "":
-		p.wait("reserve", m.Reserve, "%s stays on %s as the reserve; once the upgrade has proven itself, make it a "+
-			"replica again with `ferryman rollout release-reserve`", c.Name(m.Reserve), m.From.Target.Version)
+		p.add(wait("reserve", m.Reserve, "%s stays on %s as the reserve", c.Name(m.Reserve), m.From.Target.Version).
+			With(remedy.Run(model.RequestReleaseReserve).If("the upgrade has proven itself").To("make it a replica again")))
 	}
 }
 
@@ -85,25 +83,25 @@ func (m major) checkUndo(p *proposal) {
 	if alone {
 		action = operation.MajorUndoAlone
 	}
-	var obstacle string
+	obstacle, remedies := "", model.Remedy{}
 	switch op := operation.Conflict(health.Operations(c), action); {
 	case !reserve.View.Reachable || m.Nodes[m.Reserve] != model.StageReserve || !m.reserveService().LastKnown().Running:
 		obstacle = "the reserve " + reserve.Name() + " is not running"
 	case !reserve.Settings.Promotable():
-		obstacle = "the nodeSettings of the reserve " + reserve.Name() + " forbid its promotion; change them"
+		obstacle = "the nodeSettings of the reserve " + reserve.Name() + " forbid its promotion"
+		remedies = remedy.Publish("nodeSettings", "change them")
 	case hopeless && !alone:
-		obstacle = describeUndoLoss([]string{"the last changes of the failed primary may be missing"})
+		obstacle, remedies = describeUndoLoss([]string{"the last changes of the failed primary may be missing"}), acceptUndoLoss
 	case op != nil:
-		obstacle = op.Explain(&c.State)
+		obstacle, remedies = op.Explain(&c.State).Cause(), op.Explain(&c.State).Remedy
 	case !alone && !c.PrimaryReachable():
-		obstacle = "the primary " + c.PrimaryName() + " is unreachable; if it is lost, run `ferryman failover " +
-			"--primary-is-dead`"
+		obstacle, remedies = "the primary "+c.PrimaryName()+" is unreachable", replaceLostPrimary(c)
 	case !alone && !health.PrimaryHealthy(c):
 		obstacle = "the primary " + c.PrimaryName() + " is not healthy"
 	case !alone && m.whyReserveIsHeldBack() != "":
-		obstacle = m.whyReserveIsHeldBack()
+		obstacle, remedies = m.whyReserveIsHeldBack(), bringReplicaBack.Or(preferDurability)
 	case !alone && m.whyUndoWouldBlockCommits() != "":
-		obstacle = m.whyUndoWouldBlockCommits()
+		obstacle, remedies = m.whyUndoWouldBlockCommits(), remedy.MoreReplicas()
 	case len(c.Updates()) > 0 && !alone && c.Rollout(model.PartDatabase).Status != model.PartHalted:
 		obstacle = "a rollout is updating a node"
 	}
@@ -111,9 +109,9 @@ func (m major) checkUndo(p *proposal) {
 	case m.failure(st, 2) != "": // a switchover can interrupt one check
 		m.enter(p, model.MajorFinishing, m.failure(st, 2))
 	case obstacle != "" && c.Now.Sub(m.Since) >= undoPatience:
-		m.enter(p, model.MajorFinishing, obstacle)
+		m.enter(p, model.MajorFinishing, obstacle+remedies.String())
 	case obstacle != "":
-		p.wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle)
+		p.add(wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle).With(remedies))
 	case checked && m.Undo.LacksConsent():
 		m.enter(p, model.MajorFinishing, m.describeUndoLoss())
 	case alone || checked:
@@ -136,9 +134,9 @@ func (m major) isPrimaryHopeless(check model.Step) bool {
 
 func (m major) describeUndoLoss() string {
 	if m.Undo.AcceptLoss { // but not of this
-		return describeUndoLoss(m.Undo.Losses) + " again"
+		return describeUndoLoss(m.Undo.Losses) + acceptUndoLoss.To("accept that too").String()
 	}
-	return describeUndoLoss(m.Undo.Losses)
+	return describeUndoLoss(m.Undo.Losses) + acceptUndoLoss.String()
 }
 
 // whyReserveIsHeldBack returns why the primary could not send its last changes to the reserve, or
@@ -156,8 +154,7 @@ func (m major) whyReserveIsHeldBack() string {
 		connected = connected || listed || n.View.Reachable && svc.LastKnown().Streaming
 	}
 	if primary.SyncReplicas > 0 && !connected {
-		return "the primary has no synchronous replica, and holds back its changes from the reserve until it has one; " +
-			"bring a replica back, or publish a desired state with durability: preferred"
+		return "the primary has no synchronous replica, and holds back its changes from the reserve until it has one"
 	}
 	return ""
 }
@@ -173,15 +170,16 @@ func (m major) whyUndoWouldBlockCommits() string {
 		size = max(size, f.Size)
 	}
 	if lack := describeLackOfClones(m.c, m.Reserve, size, ""); lack != "" {
-		return "commits would then lack " + lack + "; repair or add a node, or publish a lower database.durability"
+		return "commits would then lack " + lack
 	}
 	return ""
 }
 
 func describeUndoLoss(losses []string) string {
-	return "the undo would lose data: " + strings.Join(losses, "; ") +
-		"; to accept that, run `ferryman rollout undo --major --accept-data-loss`"
+	return "the undo would lose data: " + strings.Join(losses, "; ")
 }
+
+var acceptUndoLoss = remedy.Send(model.Request{Kind: model.RequestUndoMajor, AcceptLoss: true}).To("accept that")
 
 // undo runs the downtime of an undo: it stops the primary, which sends its last changes to the
 // reserve, has the reserve copy the data that are not replicated, and commits.

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -13,11 +14,12 @@ import (
 // votes and keeps the number of nodes that the desired state asks for.
 func manageMembers(c *facts.Cluster, p *proposal) {
 	if c.State.Accepted == nil {
-		rejection := "; publish one"
+		var rejection string
 		if c.State.Refused != nil {
-			rejection = "; publish a corrected one, because the last one was rejected: " + c.State.Refused.Reason
+			rejection = ", because the last one was rejected: " + c.State.Refused.Reason
 		}
-		p.wait("no-document", "", "no desired state has been accepted yet%s", rejection)
+		p.add(wait("no-document", "", "no desired state has been accepted yet%s", rejection).
+			With(remedy.Publish("", "publish a valid one")))
 	}
 	for _, n := range c.Nodes {
 		switch n.Member.Want {
@@ -55,8 +57,8 @@ func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if old := firstNode(c.Nodes, func(o upgrade.Node) bool {
 		return o.Suffrage != "" && (o.Member.Address == n.Member.Address || o.Name() == n.Name())
 	}); old != nil {
-		p.wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
-			"name or address, has been removed; run `ferryman leave %[2]s`", n.Name(), old.ID())
+		p.add(wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
+			"name or address, has been removed", n.Name(), old.ID()).With(remedy.Leave(string(old.ID()))))
 		return
 	}
 	changeRaft(c, p, model.OpAdmit, n.ID())
@@ -88,11 +90,11 @@ func rotateKeys(c *facts.Cluster, p *proposal) {
 	})
 	switch pending := c.State.Renewing(); {
 	case len(pending) > 0:
-		p.wait("keys", "", "the key rotation is waiting for %s; remove a node that will not return with "+
-			"`ferryman leave`", strings.Join(pending, ", "))
+		p.add(wait("keys", "", "the key rotation is waiting for %s", strings.Join(pending, ", ")).
+			With(remedy.Leave(model.AnyNode).If("a node will not return")))
 	case !c.State.Renewal.Use && unsaved != nil:
-		p.wait("keys", unsaved.ID(), "the key rotation is waiting for %s to save the new keys to disk; "+
-			"check its agent and disk, or run `ferryman leave %[1]s`", unsaved.Name())
+		p.add(wait("keys", unsaved.ID(), "the key rotation is waiting for %s to save the new keys to disk", unsaved.Name()).
+			With(remedy.Repair(unsaved.Name(), "check its agent and disk"), remedy.Leave(unsaved.Name())))
 	default:
 		p.move(model.Transition{Kind: model.MoveKeys})
 	}

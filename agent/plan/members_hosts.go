@@ -7,6 +7,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/retired"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -27,12 +28,12 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	switch why := whyNoProvisioning(c); {
 	case why != "" && len(nodes.replaceable) > 0:
 		n := nodes.replaceable[0]
-		p.wait("dead", n.ID(), "%s has been unreachable for %s and cannot be replaced automatically, because %s; "+
-			"start an agent on a new host, or run `ferryman leave %[1]s`",
-			n.Name(), c.UnreachableFor(n).Round(time.Second), why)
+		p.add(wait("dead", n.ID(), "%s has been unreachable for %s and cannot be replaced automatically, because %s",
+			n.Name(), c.UnreachableFor(n).Round(time.Second), why).
+			With(n.Recovery(), remedy.AddNode("start an agent on a new host")))
 	case why != "":
-		p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join",
-			missing, why)
+		p.add(wait("hosts", "", "the cluster needs %s, and %s",
+			missing, why).With(remedy.AddNode("start agents on new hosts and let them join")))
 	default:
 		p.wait("hosts", "", "the cluster needs %s from the API server's provisioner", missing)
 		r := pendingHostRequest(c)

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -22,7 +23,8 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc model.ServiceStatus) bool {
 		return !svc.Unit.Active
 	})
-	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), replication.WhyCopyNeeded(c, n); {
+	why, fix := whyNotStopped(c, n, gone, depart != nil, p.steps)
+	switch needed := replication.WhyCopyNeeded(c, n); {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
 	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
@@ -33,7 +35,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case n.Leader:
 		transferLeadership(c, p, n)
 	case why != "":
-		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why)
+		p.add(wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why).With(fix))
 	case !gone && !n.View.Reachable && depart == nil && (len(active) > 0 || n.Suffrage != model.Voter):
 		// A step would run when the node returns, before its status could show that it is needed.
 		p.wait("unreachable", n.ID(), "%s will leave once it responds, or has been unreachable for %s",
@@ -41,7 +43,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !gone && len(active) > 0:
 		stopForLeave(c, p, n, firstToStop(c, active))
 	case needed != "" && !n.Member.Lost && depart == nil:
-		p.wait("leave", n.ID(), "%s cannot leave yet: %s; repair a replica or add a node", n.Name(), needed)
+		p.add(wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), needed).With(findReplica))
 	case n.Suffrage == model.Voter:
 		demoteForLeave(c, p, n)
 	case !gone && (depart == nil || depart.Open()):
@@ -56,42 +58,42 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // awaitStandbyCopy says why a standby cluster keeps the node n.
 func awaitStandbyCopy(n upgrade.Node) *model.Wait {
 	return wait("no-primary", n.ID(), "%s cannot be removed yet: it may have WAL that no other node has received from "+
-		"the source cluster; let another node catch up, or give that WAL up with `ferryman leave %[1]s --revoke`", n.Name())
+		"the source cluster", n.Name()).
+		With(remedy.Repair("", "let another node catch up"), remedy.Revoke(n.Name()).To("give that WAL up"))
 }
 
-// whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
-// steps that the rule has proposed for other leaving nodes.
-func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []model.Step) string {
+// whyNotStopped returns why the removal of n may not begin or continue, or "", and the remedy.
+// proposed are the steps that the rule has proposed for other leaving nodes.
+func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []model.Step) (why string, fix model.Remedy) {
 	allNeeded := replication.WhyAllCopiesNeeded(c)
 	switch needed := cmp.Or(replication.WhyLastReplica(c, n), whyPlacedNodeStays(c, n)); {
 	case allNeeded != "" && !n.Member.Lost:
-		return allNeeded
+		return allNeeded, fix
 	case positions.PrimaryLacksDataOf(c, n):
 		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
-			"the removal continues once the primary has those data"
+			"the removal continues once the primary has those data", fix
 	case gone:
 		return whyAbsentNodeStays(c, n)
 	case needed != "":
-		return needed
+		return needed, fix
 	case !n.View.Known && !departing:
-		return n.Down
+		return n.Down, fix
 	case isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0:
-		return ""
+		return "", fix
 	}
 	// Nodes leave one at a time, and a healthy one does not leave while another is down.
 	for _, other := range c.Nodes {
 		switch {
 		case other.ID() == n.ID() || other.Member.Witness:
 		case c.Updates()[other.ID()].Part == model.PartDatabase:
-			return "a rollout is updating " + other.Name()
+			return "a rollout is updating " + other.Name(), fix
 		case isBeingTornDown(c, other, proposed):
-			return other.Name() + " is leaving first"
+			return other.Name() + " is leaving first", fix
 		case other.Member.Want != model.WantLeaving && other.Down != "" && (n.Down == "" || c.MayOnlyBeSlow(n)):
-			return other.Name() + " is unavailable: " + other.Down + "; repair it, or run `ferryman leave " +
-				other.Name() + "`"
+			return other.Name() + " is unavailable: " + other.Down, other.Recovery()
 		}
 	}
-	return ""
+	return "", fix
 }
 
 // isBeingTornDown reports whether n is a reachable leaving node whose database has been drained or
@@ -128,8 +130,8 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("quorum", n.ID(), "%s is leaving the cluster, but keeps its Raft vote while another "+
 			"agent is restarting", n.Name())
 	case !gate.Open():
-		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s; "+
-			"start the agents of the other voters", n.Name(), gate.Reason)
+		p.add(wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s", n.Name(), gate.Reason).
+			With(bringVotersBack))
 	case len(seats.voters) < min(3, seats.target):
 		p.wait("vote", n.ID(), "%s is leaving the cluster, but keeps its Raft vote until another node "+
 			"has become a voter in its place", n.Name())
@@ -142,17 +144,16 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch to, why, ok := successor.BestLossless(c, c.State.Desired(model.PartDatabase).Target); {
 	case health.RoleChange(c) != "":
 	case health.PrimaryHealthy(c) && c.Steps.AbortedSwitchovers(0) >= facts.MaxAttempts: // each interrupts writes
-		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave, because %d switchovers were aborted; "+
-			"fix the cause that `ferryman events` shows, then run `ferryman switchover`", n.Name(), facts.MaxAttempts)
+		p.add(wait("switchover-candidate", n.ID(), "the primary %s cannot leave, because %d switchovers were aborted", n.Name(), facts.MaxAttempts).
+			With(retrySwitchover(c)))
 	case ok:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is leaving the cluster"})
 	case !c.PrimaryReachable():
-		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave while it is unreachable; %s", n.Name(),
-			remedyForPrimary(c, "start its agent, or make sure that it is down and run `ferryman failover --primary-is-dead`"))
+		p.add(adviseOnLostPrimary(c, wait("switchover-candidate", n.ID(), "the primary %s cannot leave while it is unreachable", n.Name())))
 	default:
-		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
-			"repair a replica or add a node", n.Name(), why)
+		p.add(wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s", n.Name(), why).
+			With(findReplica, switchOverAnyway(c)))
 	}
 }
 
@@ -161,7 +162,7 @@ func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		args := model.Args{To: to}
 		p.attempt(c, model.Step{Op: model.OpTransfer, Node: n.ID(), Args: args, Deadline: shortDeadline}, 0)
 	} else {
-		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: no other voter is up to date enough "+
-			"to take over Raft leadership from %[1]s; start the agent of another voter, or add a node", n.Name())
+		p.add(wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: no other voter is up to date enough "+
+			"to take over Raft leadership from %[1]s", n.Name()).With(bringVotersBack, remedy.AddNode("add a node")))
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -53,8 +54,8 @@ func takeCensus(c *facts.Cluster) census {
 func resize(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Staying {
 		if n.Member.Witness && c.IsDead(n) {
-			p.wait("dead", n.ID(), "the witness %s has been unreachable for %s; start a new witness, "+
-				"then run `ferryman leave %[1]s`", n.Name(), c.UnreachableFor(n).Round(time.Second))
+			p.add(wait("dead", n.ID(), "the witness %s has been unreachable for %s", n.Name(), c.UnreachableFor(n).Round(time.Second)).
+				With(remedy.BringBack(n.Name()), remedy.Other("start a new witness").Then(remedy.Leave(n.Name()))))
 		}
 	}
 	nodes := takeCensus(c)
@@ -78,9 +79,9 @@ func resize(c *facts.Cluster, p *proposal) {
 		}
 	case len(nodes.replaceable) > 0: // new hosts may run other services; the surplus leaves later
 		n := nodes.replaceable[0]
-		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
-			"taken over its service %s; add a node that runs this service, or run "+
-			"`ferryman leave %[1]s`", n.Name(), topology.UncoveredService(c, n, nodes.live))
+		p.add(wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
+			"taken over its service %s", n.Name(), topology.UncoveredService(c, n, nodes.live)).
+			With(n.Recovery(), remedy.Other("add a node that runs this service")))
 		if len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}
@@ -97,17 +98,17 @@ func resize(c *facts.Cluster, p *proposal) {
 func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	switch away := c.UnreachableFor(n).Round(time.Second); {
 	case n.Primary:
-		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
-			"replaced until another node is the primary: %s", n.Name(), away, remedyForPrimary(c, confirmPrimaryIsDead))
+		return adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
+			"replaced until another node is the primary", n.Name(), away))
 	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
 		return awaitStandbyCopy(n)
 	case health.HasOnlyDatabase(c, n):
-		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
-			"bring that host back",
-			n.Name(), away)
+		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database",
+			n.Name(), away).With(remedy.BringBack(n.Name()))
 	case replication.IsConnected(c, n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
-			"replicating from the primary; restart the agent on that host", n.Name(), away)
+			"replicating from the primary", n.Name(), away).
+			With(remedy.Manual(model.ActionBringBack, n.Name(), "restart the agent on that host"))
 	case whyDeadCopiesMatter(c) != "": // a minimal server may destroy the host
 		return keepDeadNode(n, whyDeadCopiesMatter(c))
 	}
@@ -116,22 +117,22 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 
 // removeDeadNode removes a dead node whose replacement has joined.
 func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, nodes census) {
-	if why := whyDeadNodeStays(c, dead, nodes); why != "" {
-		p.add(keepDeadNode(dead, why))
+	if why, fix := whyDeadNodeStays(c, dead, nodes); why != "" {
+		p.add(keepDeadNode(dead, why).With(fix))
 		return
 	}
 	reason := fmt.Sprintf("the node was unreachable for %s and has been replaced", c.UnreachableFor(dead).Round(time.Second))
 	// Older state formats have no event of its own for a kept host.
 	if host := (model.RetiredHost{Name: dead.Name(), Kept: retired.WhyKept(c, dead.ID())}); host.Kept != "" &&
 		retired.ServerHasHosts(c) && c.State.Format < model.FormatRetiredHosts {
-		reason += "; " + host.WhyKept() + "; upgrade all agents, then run `ferryman hosts release " + host.Name + "` to give them up"
+		reason += "; " + host.WhyKept() + upgradeAgents.Then(remedy.RunFor(model.RequestReleaseHost, host.Name)).To("give them up").String()
 	}
 	p.move(model.Transition{Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true, Reason: reason})
 }
 
 func keepDeadNode(n upgrade.Node, why string) *model.Wait {
-	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, "+
-		"bring the node back, or give up its data with `ferryman leave %[1]s --revoke`", n.Name(), why)
+	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s", n.Name(), why).
+		With(remedy.Repair("", "resolve that"), remedy.BringBack(n.Name()), remedy.Revoke(n.Name()).To("give up its data"))
 }
 
 // whyDeadCopiesMatter returns why the data of a dead replica may still be needed, or "".
@@ -150,33 +151,32 @@ func whyDeadCopiesMatter(c *facts.Cluster) string {
 	return ""
 }
 
-func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, nodes census) string {
+func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, nodes census) (why string, fix model.Remedy) {
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
 	lagging := firstNode(nodes.live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
 	needed := replication.WhyCopyNeeded(c, dead)
 	copying := retired.LaggingReplacement(c, nodes.live, len(nodes.replaceable))
 	switch ungrouped := topology.UnknownGroup(c, dead, nodes.live); {
 	case lost != nil:
-		return "node " + lost.Name() + " must be removed first"
+		return "node " + lost.Name() + " must be removed first", fix
 	case needed != "":
-		return needed
+		return needed, fix
 	case lagging != nil:
-		return lagging.Name() + " has not caught up with the Raft log"
+		return lagging.Name() + " has not caught up with the Raft log", fix
 	case copying != "" && retired.ServerHasHosts(c) && !c.HasRoles():
-		return "the database on " + copying + " has not caught up"
+		return "the database on " + copying + " has not caught up", fix
 	case ungrouped != "":
 		return ungrouped + " has not reported its node group, so it is unknown whether it can replace the " +
-			"unreachable node; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"
+			"unreachable node", remedy.Leave(dead.Name()).If(dead.Name() + " is permanently lost")
 	}
-	return ""
+	return "", fix
 }
 
 // shrink removes one surplus node. If the API server chooses which host to stop, it is asked to do
 // so only when every node could be removed; the chosen node leaves when it is stopped.
 func shrink(c *facts.Cluster, p *proposal, hosts []upgrade.Node) {
-	postpone := func(node model.NodeID, format string, args ...any) {
-		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
-			fmt.Sprintf(format, args...))
+	postpone := func(w *model.Wait) {
+		p.add(explained("shrink", *w).Prefixed("the cluster has more nodes than desired, but none can be removed now: ").Wait(w.Node))
 	}
 	grace := c.View.Limits.ProvisionTimeout.Std()
 	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == model.WantLeaving })
@@ -188,28 +188,29 @@ func shrink(c *facts.Cluster, p *proposal, hosts []upgrade.Node) {
 	staying := firstNode(hosts, func(n upgrade.Node) bool { return !n.Member.LeaveOnTerminate })
 	switch serverChooses := c.View.Hosts.Minimal && whyNoProvisioning(c) == ""; {
 	case c.State.Major.Open() && c.State.Major.IsReserve(c.State.Major.Reserve):
-		postpone(c.State.Major.Reserve, "%s", operation.ExplainReserve(&c.State))
+		postpone(explained("shrink", operation.ExplainReserve(&c.State)).Wait(c.State.Major.Reserve))
 	case leaving != nil:
-		postpone(leaving.ID(), "%s is still leaving", leaving.Name())
+		postpone(wait("shrink", leaving.ID(), "%s is still leaving", leaving.Name()))
 	case newcomer != nil && c.State.HostRequest == nil:
-		postpone(newcomer.ID(), "%s has just joined; to keep it, publish a higher number of nodes before %s and "+
-			"before any other change, or run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
+		postpone(wait("shrink", newcomer.ID(), "%s has just joined", newcomer.Name()).
+			With(remedy.Publish("nodes", "publish a higher number of nodes before "+facts.Clock(newcomer.Member.Joined.Add(grace))+
+				" and before any other change").To("keep it"), remedy.Leave(newcomer.Name())))
 	case len(c.Updates()) > 0 || health.RoleChange(c) != "":
-		postpone("", "a %s is in progress", cmp.Or(health.RoleChange(c), "node update"))
+		postpone(wait("shrink", "", "a %s is in progress", cmp.Or(health.RoleChange(c), "node update")))
 	case c.State.ActiveTurn() != "":
-		postpone(c.State.ActiveTurn(), "%s", operation.ExplainTurn(&c.State))
+		postpone(explained("shrink", operation.ExplainTurn(&c.State)).Wait(c.State.ActiveTurn()))
 	case down != nil:
-		postpone(down.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", down.Name(), down.Down)
+		postpone(wait("shrink", down.ID(), "%s is unavailable: %s", down.Name(), down.Down).With(down.Recovery()))
 	case serverChooses && staying != nil:
-		postpone(staying.ID(), "cannot scale down: the API server might stop the host of node %s, "+
-			"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
-			"or remove a node yourself with `ferryman leave`", staying.Name())
+		postpone(wait("shrink", staying.ID(), "cannot scale down: the API server might stop the host of node %s, "+
+			"which would then remain a member", staying.Name()).
+			With(remedy.Other("set leave_on_terminate in that node's agent.yaml"), remedy.Leave(model.AnyNode)))
 	case serverChooses:
 		requestHosts(c, p, model.Args{Total: len(hosts) - 1})
 	default:
 		surplus := slices.MinFunc(hosts, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
 		if _, why := topology.ImportanceOf(c, surplus); why != "" {
-			postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
+			postpone(wait("shrink", surplus.ID(), "%s", why).With(remedy.Other("add a node that can replace it"), moreNodes))
 			return
 		}
 		p.move(model.Transition{Kind: model.MoveWant, Node: surplus.ID(), Want: model.WantLeaving,

@@ -96,7 +96,8 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 		return cmp.Or(layout.Number(a.InTurn)-layout.Number(b.InTurn), s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
 	})
 	if gate := upgrade.WithoutVote(c.Nodes, surplus.ID()); !gate.Open() {
-		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s; start the other voters' agents", surplus.Name(), gate.Reason)
+		p.add(wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s", surplus.Name(), gate.Reason).
+			With(bringVotersBack))
 		return
 	}
 	changeRaft(c, p, model.OpDemote, surplus.ID())

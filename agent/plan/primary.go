@@ -5,6 +5,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -64,8 +65,8 @@ func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	restarts, _ := health.CrashLoop(c, primary.Node, svc)
 	if len(c.Steps.FailedPromotions()) >= facts.MaxAttempts || !svc.Up() && restarts >= facts.MaxAttempts {
-		p.wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual; %s", c.PrimaryName(),
-			remedyForPrimary(c, "fix it, or accept possible data loss with `ferryman failover NODE --primary-is-dead`"))
+		w := wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual", n.Name())
+		p.add(adviseOnPrimary(c, w, remedy.Repair(n.Name(), "fix it"), remedy.ForceFailover(model.AnyNode)))
 	}
 }
 
@@ -76,7 +77,8 @@ func awaitStrayFence(c *facts.Cluster) *model.Wait {
 		return nil
 	}
 	return wait("stray-primary", c.State.Primary.Node, "the primary %s is waiting for %s, which was promoted by "+
-		"hand, to be fenced; if that keeps failing, stop the database on %[2]s", c.PrimaryName(), stray.Name())
+		"hand, to be fenced", c.PrimaryName(), stray.Name()).
+		With(remedy.Manual(model.ActionStop, stray.Name(), "stop the database on "+stray.Name()).If("that keeps failing"))
 }
 
 // fenceStrayPrimaries fences every writable instance that is not the recorded primary, and kills
@@ -118,15 +120,15 @@ func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !n.View.Reachable || !svc.LastKnown().Writable || cause == "" {
 		return
 	}
-	report := func(outlook string) {
-		p.wait("refuses-writes", n.ID(), "the primary %s is rejecting writes (%s); %s", n.Name(), cause, outlook)
+	report := func(outlook string, remedies ...model.Remedy) {
+		p.add(wait("refuses-writes", n.ID(), "the primary %s is rejecting writes (%s); %s", n.Name(), cause, outlook).With(remedies...))
 	}
 	switch to, why, ok := successor.Best(c, svc.Selected); {
 	case !ok:
-		report("fix the cause, because no replica can replace it: " + why)
+		report("no replica can replace it: "+why, remedy.FixCause(n.Name()))
 	case !c.LeaseEnforced() || !c.AutomaticFailover():
-		report("failover is manual, so fix the cause or run `ferryman switchover " + to.Name() +
-			"`; if that fails, accept possible data loss with `ferryman failover " + to.Name() + " --primary-is-dead`")
+		report("failover is manual", remedy.FixCause(n.Name()), remedy.RunFor(model.RequestSwitchover, to.Name()),
+			remedy.ForceFailover(to.Name()).If("that fails"))
 	case health.PrimaryUnhealthyFor(c) < 2*c.State.Primary.Lease.Length.Std(), successor.SwitchoverJustFailed(c, n.ID(), to.ID()):
 		report("if this continues, Ferryman will switch over to " + to.Name())
 	default:

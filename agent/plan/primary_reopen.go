@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
@@ -13,12 +12,10 @@ import (
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/election"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
-
-const confirmPrimaryIsDead = "bring its host back, or make sure that it accepts no writes and run " +
-	"`ferryman failover --primary-is-dead`"
 
 // restorePrimary makes the recorded primary writable again after a restart or a fence. No other
 // node can have become the primary, since that takes a newer epoch. The primary may have restarted
@@ -27,26 +24,26 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := c.PrimaryService().LastKnown()
 	switch stray := awaitStrayFence(c); {
 	case !n.View.Reachable && c.LeaseEnforced():
-		outlook := cmp.Or(describeExtendedLease(c), c.State.FailoverSuspension(c.Now),
-			"a failover will begin if its lease expires")
+		outlook, remedies := cmp.Or(c.State.FailoverSuspension(c.Now), "a failover will begin if its lease expires"), model.Remedy{}
 		if !c.AutomaticFailover() || len(c.State.Holders()) == 0 || c.State.Frozen != nil {
-			outlook = "no failover will begin automatically; bring its host back"
+			outlook, remedies = "no failover will begin automatically", remedy.BringBack(n.Name())
+		} else if extended := describeExtendedLease(c); extended != "" {
+			outlook, remedies = extended, replaceLostPrimary(c)
 		}
-		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; %s",
-			n.Name(), c.UnreachableFor(n).Round(time.Second), remedyForPrimary(c, outlook))
+		p.add(adviseOnPrimary(c, wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; %s",
+			n.Name(), c.UnreachableFor(n).Round(time.Second), outlook), remedies))
 	case !n.View.Reachable && c.AutomaticFailover() && c.View.Voters() >= 3: // as after a shutdown
-		p.wait("primary-lost", n.ID(), "the primary %s is unreachable, and automatic failover is not active until it "+
-			"has accepted writes; %s", n.Name(), remedyForPrimary(c, confirmPrimaryIsDead))
+		p.add(adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s is unreachable, and automatic failover is "+
+			"not active until it has accepted writes", n.Name())))
 	case !n.View.Reachable:
-		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; %s",
-			n.Name(), remedyForPrimary(c, confirmPrimaryIsDead))
+		p.add(adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual", n.Name())))
 	case facts.MayBeServing(in) && c.State.Primary.History != "":
-		remedy := "stop it"
+		replace := remedy.Manual(model.ActionStop, n.Name(), "stop it")
 		if c.State.Format >= model.FormatOperations {
-			remedy = "replace it with `ferryman failover --primary-is-dead`"
+			replace = remedy.ForceFailover("")
 		}
-		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s; "+
-			"fix that, or if it serves no clients, %s", n.Name(), in.Unobservable, remedy)
+		p.add(wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s",
+			n.Name(), in.Unobservable).With(remedy.FixCause(n.Name()), replace.If("it serves no clients")))
 	case !in.Running: // repair starts it
 	case in.Writable && in.Adoption == nil: // an adopted primary still has to learn its epoch
 	case facts.IsLoading(in):
@@ -80,12 +77,11 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	} else if v := positions.ComparePrimary(c); v.Node != n.ID() || v.Ahead != "" {
 		yieldToReplica(c, p, n, v)
 	} else if v.Outcome != election.Promote {
-		p.wait("primary-behind", n.ID(), "the primary %s restarted with %s, which is less than it had written, and "+
-			"%s; bring %s back, or accept the data loss with `ferryman failover --primary-is-dead`",
-			n.Name(), facts.DataText(in), v.Reason, missingReplicas(c))
+		p.add(wait("primary-behind", n.ID(), "the primary %s restarted with %s, which is less than it had written, and "+
+			"%s",
+			n.Name(), facts.DataText(in), v.Reason).With(bringHoldersBack(c), remedy.ForceFailover("")))
 	} else if absent, found := positions.AbsentReplicaAhead(c, positions.PrimaryInstance(c)); found {
-		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
-			describeAbsence(c, absent))
+		p.add(describeAbsence(c, absent).Prefixed("the primary %s has less data than %s, ", n.Name(), absent.Name()).Wait(n.ID()))
 	} else if !justChosen && !keptRunning && !c.PrimaryService().Traits.TellsDown && hasOutdatedRival(c, n) {
 		// An in-memory engine can send writes to its replicas before it saves them.
 		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for the replicas to "+
@@ -96,17 +92,17 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 // describeAbsence says why a primary is waiting for the replica n. Only an update can take long.
-func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
+func describeAbsence(c *facts.Cluster, n upgrade.Node) upgrade.Gate {
 	switch {
 	case !n.View.Reachable:
-		return "which has just stopped responding"
+		return upgrade.Closed("comparing", "which has just stopped responding")
 	case !health.IsUpdateRunning(c, n):
-		return "which is starting"
+		return upgrade.Closed("comparing", "which is starting")
 	case c.State.Format < model.FormatControls: // see keepFrozenPrimary
-		return "which is being updated"
+		return upgrade.Closed("comparing", "which is being updated")
 	}
-	return "which is being updated; wait for the update, or run `ferryman freeze` to stop waiting " +
-		"and lose the transactions that only that replica has"
+	return upgrade.Closed("comparing", "which is being updated").With(remedy.Wait("wait for the update"),
+		remedy.Run(model.RequestFreeze).To("stop waiting and lose the transactions that only that replica has"))
 }
 
 // yieldToReplica switches over from a primary that restarted with less data than a replica. Both
@@ -116,9 +112,9 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	to, _ := c.Node(cmp.Or(v.Ahead, v.Node))
 	behind := fmt.Sprintf("the primary %s restarted with %s, but replica %s has %s",
 		primary.Name(), facts.DataText(c.PrimaryService().LastKnown()), to.Name(), facts.DataText(c.ServiceOn(to).LastKnown()))
-	blocked := func(format string, args ...any) {
-		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
-			behind, fmt.Sprintf(format, args...), to.Name())
+	blocked := func(why string, remedies ...model.Remedy) {
+		p.add(wait("primary-behind", primary.ID(), "%s; %s", behind, why).
+			With(append(remedies, remedy.ForceFailover(to.Name()).To("promote "+to.Name()))...))
 	}
 	// A leaving node may take over, but only until the others have replicated its data.
 	leaving := to.Member.Want == model.WantLeaving
@@ -129,28 +125,29 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	case c.State.Restore.In(model.RestoreStarting):
 		p.wait("primary-behind", primary.ID(), "%s; no replica can take over during a restore", behind)
 	case c.State.Frozen != nil:
-		p.wait("primary-behind", primary.ID(), "%s; writes will resume on %s after `ferryman unfreeze`", behind, to.Name())
+		p.add(wait("primary-behind", primary.ID(), "%s; the cluster is frozen", behind).
+			With(remedy.Run(model.RequestUnfreeze).To("let writes resume on " + to.Name())))
 	case to.Incompatible != "":
-		blocked("%s: fix that, have another replica fetch its writes with `ferryman failover "+
-			"--primary-is-dead`, give them up by setting its neverPromote", to.WhyNotPromotable())
+		blocked(to.WhyNotPromotable(), remedy.FixCause(to.Name()), remedy.ForceFailover("").To("have another replica fetch its writes"),
+			remedy.Publish("nodeSettings", "give them up by setting its neverPromote"))
 	case !to.Settings.Promotable():
-		blocked("that replica's nodeSettings forbid its promotion: change them")
+		blocked("that replica's nodeSettings forbid its promotion", remedy.Publish("nodeSettings", "change them"))
 	case to.Member.Want == model.WantMaintenance:
-		blocked("that node is in maintenance: end the maintenance")
+		blocked("that node is in maintenance", remedy.Manual(model.ActionBringBack, to.Name(), "end the maintenance"))
 	case leaving && c.State.Format < model.FormatKeys:
-		blocked("that node is leaving the cluster, and agents of older versions cannot promote a " +
-			"leaving node: upgrade all agents")
+		blocked("that node is leaving the cluster, and agents of older versions cannot promote a "+
+			"leaving node", upgradeAgents)
 	case v.Outcome != election.Promote:
-		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
+		blocked(v.Reason, v.Remedy, bringHoldersBack(c))
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == to.ID() && st.Op == model.OpFence }):
 		p.wait("comparing", primary.ID(), "%s; waiting for the fence operation on that node to finish", behind)
 	case expected:
-		blocked("%s has even more, which a promotion now would lose: wait until it responds again", absent.Name())
+		blocked(absent.Name()+" has even more, which a promotion now would lose", remedy.Wait("wait until it responds again"))
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
 			"positions", behind, reportAge)
 	case successor.SwitchoverJustFailed(c, primary.ID(), to.ID()):
-		blocked("the switchover to that node failed: wait for the next attempt")
+		blocked("the switchover to that node failed", remedy.Wait("wait for the next attempt"))
 	default:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
 	}
@@ -173,16 +170,15 @@ func hasOutdatedRival(c *facts.Cluster, to upgrade.Node) bool {
 	})
 }
 
-// missingReplicas names the synchronous replicas whose position is unknown.
-func missingReplicas(c *facts.Cluster) string {
-	var names []string
+// bringHoldersBack returns the remedy for the synchronous replicas whose position is unknown.
+func bringHoldersBack(c *facts.Cluster) (all model.Remedy) {
 	for _, id := range c.State.Holders() {
 		n, _ := c.Node(id)
 		if in, live := c.LiveInstance(n); !live || in.Unobservable != "" {
-			names = append(names, n.Name())
+			all = all.Then(remedy.BringBack(n.Name()))
 		}
 	}
-	return strings.Join(names, ", ")
+	return all
 }
 
 // reopenPrimary makes the running primary n writable if its data are the cluster's.
@@ -199,13 +195,12 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	switch {
 	case !in.Initialised:
-		p.wait("primary-empty", n.ID(), "the primary %s has no database, and no running replica has one; bring "+
-			"a replica back, or restore a backup or a preserved copy (`ferryman set-aside`)", n.Name())
+		p.add(wait("primary-empty", n.ID(), "the primary %s has no database, and no running replica has one", n.Name()).
+			With(bringReplicaBack, restoreBackup(c), remedy.OnHost(n.Name(), "set-aside").To("find a preserved copy")))
 	case positions.PrimaryOnForeignHistory(c):
-		p.wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
-			"create, so it will not be made writable; to keep its data, run `ferryman pause` and "+
-			"`ferryman resume --authoritative %[1]s --yes`; to use another node's data, run `ferryman "+
-			"failover NODE --primary-is-dead`", n.Name(), model.HistoryText(in.History))
+		p.add(wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
+			"create, so it will not be made writable", n.Name(), model.HistoryText(in.History)).
+			With(makeAuthoritative(c, n.Name()).To("keep its data"), remedy.ForceFailover(model.AnyNode).To("use another node's data")))
 	case syncReplicas < primary.SyncReplicas:
 		// The primary started with fewer synchronous replicas. Commit that before it takes writes.
 		commitSync(c, p, syncReplicas, nil)

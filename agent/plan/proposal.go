@@ -9,7 +9,9 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
+	"ferryman/upgrade"
 )
 
 // Deadlines of steps that do not get the policy's stepDeadline.
@@ -33,6 +35,11 @@ type proposal struct {
 // add it to its proposal.
 func wait(code string, node model.NodeID, format string, args ...any) *model.Wait {
 	return &model.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
+}
+
+// explained returns the explanation of an operation in progress as a closed gate.
+func explained(code string, w model.Wait) upgrade.Gate {
+	return upgrade.Gate{Code: code, Reason: w.Reason, Remedy: w.Remedy}
 }
 
 func refusal(why string) error { return fmt.Errorf("%w: %s", model.ErrRefused, why) }
@@ -85,8 +92,12 @@ func (p *proposal) attempt(c *facts.Cluster, st model.Step, since uint64) {
 	if failures > 0 && !changedSince(c, earlier.Last()) {
 		last := earlier.Last().Outcome
 		if delay := facts.Backoff(failures) - c.Now.Sub(last.Ended); delay > 0 {
-			p.wait("backoff", st.Node, "operation %s on %s has failed %s and will be retried in %s: %s",
+			w := wait("backoff", st.Node, "operation %s on %s has failed %s and will be retried in %s: %s",
 				st.Op, c.Name(st.Node), facts.Count(failures, "time"), delay.Round(time.Second), last.Reason)
+			if failures >= facts.MaxAttempts {
+				w = w.With(remedy.FixCause(c.Name(st.Node)))
+			}
+			p.add(w)
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -84,7 +85,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 	input := serviceFacts(c, n, goal, c.Steps.StartID(n.ID(), svc.Slot))
 	if input.LastCopy && svc.LastKnown().Diverged && !svc.Up() {
 		gate := topology.CheckClone(c, n.ID(), svc.Slot)
-		p.wait(gate.Code, n.ID(), "%s", gate.Reason)
+		p.add(gate.Wait(n.ID()))
 	}
 	next, problems := escalate(c, n, svc, upgrade.Service(n, svc, input))
 	for _, w := range problems {
@@ -100,10 +101,10 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 		switchOverForRepair(c, p, n, goal.Target)
 	case next.Wait != "":
 		if next.Code == "no-answer" && svc.Launched.Equal(model.Target{}) {
-			next.Wait += "; if the database was started before the agent was installed, " +
-				"run `ferryman setup` to see why the agent cannot connect"
+			next.Remedy = remedy.OnHost(n.Name(), "setup").To("see why the agent cannot connect").
+				If("the database was started before the agent was installed")
 		}
-		p.wait(next.Code, n.ID(), "%s", next.Wait)
+		p.add(wait(next.Code, n.ID(), "%s", next.Wait).With(next.Remedy))
 	case c.State.Failover != nil && needsPrimary(next.Op):
 		p.wait("failover", n.ID(), "%s will resume replication after the failover", n.Name())
 	default:
@@ -115,9 +116,9 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 // repair cannot halt.
 func switchOverForRepair(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Target) {
 	if delay := costlyBackoff(c, c.Steps.AbortedFences(time.Time{})); delay > 0 && health.PrimaryHealthy(c) {
-		p.wait("backoff", n.ID(), "the primary %s must switch over before it is updated; switchovers keep being "+
-			"aborted, so the next is in %s; fix the cause that `ferryman events` shows, then run `ferryman switchover`",
-			n.Name(), delay)
+		p.add(wait("backoff", n.ID(), "the primary %s must switch over before it is updated; switchovers keep being "+
+			"aborted, so the next is in %s",
+			n.Name(), delay).With(retrySwitchover(c)))
 		return
 	}
 	switchAway(c, p, n, target)
@@ -130,9 +131,9 @@ func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus,
 		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpInitialise, 0)) == 0
 	switch {
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.LastKnown().Epoch == 0):
-		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
-			"to adopt it, start it the way it was started before (or set database.config_file and "+
-			"restart the agent), then run `ferryman adopt %[1]s`", n.Name())
+		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create", n.Name()).
+			With(remedy.Repair(n.Name(), "start it the way it was started before (or set database.config_file and restart the agent)").
+				Then(remedy.RunFor(model.RequestAdopt, n.Name())))
 	case c.State.Accepted == nil:
 		return wait("no-document", n.ID(), "%s is waiting for a desired state that says which database to run",
 			n.Name())
@@ -159,19 +160,19 @@ func isUnpersisted(svc model.ServiceStatus, target model.Target) bool {
 // whyNotReconfigured returns a wait if a service that is not saving its writes to disk is already
 // busy fixing that, or cannot be reconfigured now. Otherwise it returns nil.
 func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
-	cause := svc.LastKnown().Unsaved
+	cause, retry := svc.LastKnown().Unsaved, model.Remedy{}
 	last := c.Steps.LastClosed(n.ID(), svc.Slot, model.OpConfigure, 0)
 	triedRecently := last != nil && c.Now.Sub(last.Outcome.Ended) < persistenceRetry
 	failed := c.Steps.FailuresSinceStart(n.ID(), svc.Slot, model.OpConfigure)
 	if work := svc.LastKnown().Work; work != nil {
 		cause += " (the database " + work.String() + ")"
 	} else if delay := costlyBackoff(c, failed); delay > 0 { // Redis forks for each attempt
-		cause += "; correcting that keeps failing and will be retried in " + delay.String() + ": " +
-			failed.LastReason() + "; fix the cause, then wait or run `ferryman restart " + n.Name() + "`"
+		cause += "; correcting that keeps failing and will be retried in " + delay.String() + ": " + failed.LastReason()
+		retry = fixThen(model.RequestRestartNode, n.Name()).To("retry now")
 	} else if svc.Traits.Can(model.OpConfigure) && health.RoleChange(c) == "" && !triedRecently {
 		return nil
 	}
-	return wait("unsaved", n.ID(), "recent writes on %s may not survive a power failure: %s", n.Name(), cause)
+	return wait("unsaved", n.ID(), "recent writes on %s may not survive a power failure: %s", n.Name(), cause).With(retry)
 }
 
 // attemptRepair proposes the step for next.
@@ -191,8 +192,9 @@ func attemptRepair(
 		}
 	case model.OpClone:
 		if failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot); len(failed) >= disruption.MaxClones {
-			p.wait("repair-exhausted", n.ID(), "%s will not be cloned again, because %d clones have loaded their source "+
-				"and then failed: %s; fix the cause, then run `ferryman reinit %[1]s`", n.Name(), len(failed), failed.LastReason())
+			p.add(wait("repair-exhausted", n.ID(), "%s will not be cloned again, because %d clones have loaded their source "+
+				"and then failed: %s", n.Name(), len(failed), failed.LastReason()).
+				With(remedy.FixCause(n.Name()).Then(reinit(c, n.ID(), ""))))
 			return
 		}
 	case model.OpFollow:
@@ -210,9 +212,9 @@ func crashBackoff(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *mo
 		return nil
 	}
 	return wait("flapping", n.ID(),
-		"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
-			"fix the cause, or publish a desired state that works",
-		svc.Slot, n.Name(), restarts, health.CrashWindow, delay.Round(time.Second), upgrade.Detail(health.WhyDown(c, n.ID(), svc)))
+		"service %s on %s is down after %d start attempts within %s; the next is in %s%s",
+		svc.Slot, n.Name(), restarts, health.CrashWindow, delay.Round(time.Second), upgrade.Detail(health.WhyDown(c, n.ID(), svc))).
+		With(remedy.FixCause(n.Name()), publishWorking)
 }
 
 // whyNotStarted returns what a service that is down must wait for, or nil.

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -40,12 +41,12 @@ func escalate(
 	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-disruption.RepairWindow))}
 	switch {
 	case next.Op == model.OpStart && r.tried.Starts >= facts.MaxAttempts:
-		var reinit string
+		var reclone model.Remedy
 		if health.PrimaryHealthy(c) { // it is refused otherwise
-			reinit = " run `ferryman reinit " + n.Name() + "`,"
+			reclone = reinit(c, n.ID(), "")
 		}
-		waits := []*model.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
-			"fix the cause,%s or publish a desired state that works", n.Name(), r.diagnosis(), reinit)}
+		waits := []*model.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s", n.Name(), r.diagnosis()).
+			With(remedy.FixCause(n.Name()), reclone, publishWorking)}
 		if !in.Diverged || !r.mayForce() {
 			return next, waits
 		}
@@ -112,17 +113,18 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	preserved := len(r.svc.LastKnown().SetAside)
 	clone.Args.Force = (tried.Clones > 0 && preserved < disruption.MaxClones || !r.svc.Up()) && r.mayForce()
 	var limit string
+	fix := remedy.FixCause(r.n.Name())
 	switch {
 	case max(tried.Clones, tried.RecentClones) >= disruption.MaxClones:
 		limit = fmt.Sprintf("re-cloning the replica %d times has not fixed it", disruption.MaxClones)
 	case clone.Args.Force && preserved >= disruption.MaxClones:
-		limit = fmt.Sprintf("it already has %d old data directories preserved from earlier clones (see "+
-			"`ferryman set-aside`)", preserved)
+		limit = fmt.Sprintf("it already has %d old data directories preserved from earlier clones", preserved)
+		fix = removePreserved(r.n.Name())
 	default:
 		return clone, nil
 	}
-	return next, wait("repair-exhausted", r.n.ID(), "the replica %s will not be cloned again because %s%s; "+
-		"fix the cause, then run `ferryman reinit %[1]s`", r.n.Name(), limit, r.diagnosis())
+	return next, wait("repair-exhausted", r.n.ID(), "the replica %s will not be cloned again because %s%s", r.n.Name(), limit, r.diagnosis()).
+		With(fix.Then(reinit(r.c, r.n.ID(), "")))
 }
 
 func (r failingReplica) restart() upgrade.Next {

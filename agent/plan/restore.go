@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -138,13 +139,13 @@ func (r restore) whyNotReady() *model.Wait {
 		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
 	case !r.node.View.Reachable || r.node.Member.Want != model.WantActive:
-		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s; "+
-			"bring the node back%s", r.node.Name(), r.node.Down, r.orCancel())
+		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s", r.node.Name(), r.node.Down).
+			With(remedy.BringBack(r.node.Name()), r.cancellation())
 	case r.In(model.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
 		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
-			"the cluster's data after `ferryman unfreeze`")
+			"the cluster's data once the cluster is no longer frozen").With(remedy.Run(model.RequestUnfreeze))
 	case c.AnyUpdating(model.PartDatabase) && !stuck, c.Updates()[r.Node].Part == model.PartAgents:
 		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
 			"the cluster's data once the rollout has finished updating the current node")
@@ -152,12 +153,17 @@ func (r restore) whyNotReady() *model.Wait {
 	return nil
 }
 
-// orCancel returns the end of a wait message, which says how to cancel the uncommitted restore.
-func (r restore) orCancel() string {
+// cancellation returns how to cancel the uncommitted restore.
+func (r restore) cancellation() model.Remedy {
 	if r.Bootstrap {
-		return ", or publish a desired state without backups.bootstrap"
+		return remedy.Publish("backups.bootstrap", "publish a desired state without backups.bootstrap")
 	}
-	return ", or run `ferryman restore --cancel`"
+	return remedy.Run(model.RequestCancelRestore)
+}
+
+// repetition returns the remedy of restoring the same target again, on node if that is not empty.
+func (r restore) repetition(node string) model.Remedy {
+	return remedy.Send(model.Request{Kind: model.RequestRestore, Node: node, Restore: r.Target, Second: r.Second}).To("start over")
 }
 
 // prepare has the primary archive its WAL, and then chooses the node that makes the copy. Archiving
@@ -182,8 +188,9 @@ func (r restore) prepare(p *proposal) {
 	case archives && (last == nil && patient || last != nil && last.Open()):
 		p.wait("restore", primary.Node, "the restore is waiting for %s to archive its latest changes", c.PrimaryName())
 	case len(workers) == 0:
-		p.wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
-			"may become the primary; start or add one%s", r.orCancel())
+		p.add(wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
+			"may become the primary").
+			With(remedy.Manual(model.ActionBringBack, "", "start one"), remedy.AddNode("add one"), r.cancellation()))
 	default:
 		w := chooseWorker(workers, r.Failures, r.Failed)
 		p.move(model.Transition{Kind: model.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
@@ -241,9 +248,8 @@ func (r restore) whyNotFenced(size model.Bytes) *model.Wait {
 			"finished", health.RoleChange(c))
 	case !c.PrimaryReachable():
 		return wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
-			"%s is unreachable and may still accept writes; bring it back, or make "+
-			"sure that it is down and run `ferryman failover --primary-is-dead`",
-			c.PrimaryName())
+			"%s is unreachable and may still accept writes",
+			c.PrimaryName()).With(remedy.BringBack(c.PrimaryName()), remedy.ReplacePrimary(c.PrimaryName(), ""))
 	case !r.node.View.CaughtUp:
 		return wait("restore", r.Node, "the restored backup will replace the cluster's data once the agent "+
 			"on %s has caught up with the Raft log", r.node.Name())
@@ -273,8 +279,7 @@ func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 		return nil
 	}
 	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
-		"then lack %s; free disk space, repair or add a node, publish a lower database.durability, or run "+
-		"`ferryman restore --cancel`", lack)
+		"then lack %s", lack).With(remedy.Other("free disk space"), remedy.MoreReplicas(), r.cancellation())
 }
 
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
@@ -343,8 +348,8 @@ func describeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes)
 func (r restore) fence(p *proposal) {
 	c, primary, svc := r.c, r.c.State.Primary, r.c.PrimaryService()
 	attempts := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, r.FirstStep)
-	p.wait("restore", primary.Node, "the restore is fencing the primary %s; if its host is lost, run "+
-		"`ferryman failover --primary-is-dead`", c.PrimaryName())
+	p.add(wait("restore", primary.Node, "the restore is fencing the primary %s", c.PrimaryName()).
+		With(replaceLostPrimary(c)))
 	switch last := attempts.Last(); {
 	case c.State.Failover != nil, !c.PrimaryReachable(), attempts.AnyDone(), last != nil && last.Open():
 	case len(attempts) >= facts.MaxAttempts:
@@ -392,7 +397,7 @@ func (r restore) stopFollowers(p *proposal) {
 	}
 }
 
-const abandonLoadAdvice = "to give the restore up, run `ferryman pause`"
+var abandonLoad = remedy.Run(model.RequestUnmanage).To("give the restore up")
 
 // activate retries until the copy has replaced the node's data.
 func (r restore) activate(p *proposal) {
@@ -402,22 +407,22 @@ func (r restore) activate(p *proposal) {
 	switch {
 	case len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) <= facts.MaxAttempts:
 	case r.c.HasRoles():
-		p.wait("restore", r.Node, "%s keeps failing to load the backup; %s", r.node.Name(), abandonLoadAdvice)
+		p.add(wait("restore", r.Node, "%s keeps failing to load the backup", r.node.Name()).With(abandonLoad))
 	case r.c.State.Primary.Epoch > 0:
-		p.wait("restore", r.Node, "%s cannot replace its data with the restored backup; fix the cause, or "+
-			"run `ferryman restore` again with another --node", r.node.Name())
+		p.add(wait("restore", r.Node, "%s cannot replace its data with the restored backup", r.node.Name()).
+			With(remedy.FixCause(r.node.Name()), r.repetition(model.AnyNode)))
 	}
 }
 
 func (r restore) reportLostNode(p *proposal) {
-	advice := "; if that node is permanently lost, run `ferryman restore` again"
+	advice := r.repetition("").If("that node is permanently lost")
 	if r.c.HasRoles() {
-		advice = "; " + abandonLoadAdvice
+		advice = abandonLoad
 	} else if r.Bootstrap {
-		advice = "; bring it back, or another node takes over after cluster.dead_after"
+		advice = remedy.BringBack(r.c.Name(r.Node)).Or(remedy.Wait("wait for another node to take over after cluster.dead_after"))
 	}
-	p.wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable%s",
-		r.c.Name(r.Node), advice)
+	p.add(wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable",
+		r.c.Name(r.Node)).With(advice))
 }
 
 // awaitPromotion ends a restore whose promotion succeeded without reporting its outcome.
@@ -427,10 +432,10 @@ func (r restore) awaitPromotion(p *proposal) {
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
 		p.move(model.Transition{Kind: model.MoveEndRestore, Node: r.Node})
 	case r.hasLostData():
-		p.wait("restore", r.Node, "%s has lost the restored data; run `ferryman restore` again", r.node.Name())
+		p.add(wait("restore", r.Node, "%s has lost the restored data", r.node.Name()).With(r.repetition("")))
 	case health.RestoredDatabaseIsStuck(c) && c.State.Primary.Epoch > 0:
-		p.wait("restore", r.Node, "the restored database on %s is not starting; fix the cause in its server log, "+
-			"publish a version and parameters that work, or run `ferryman restore` again", r.node.Name())
+		p.add(wait("restore", r.Node, "the restored database on %s is not starting", r.node.Name()).
+			With(remedy.Repair(r.node.Name(), "fix the cause in its server log"), publishWorking, r.repetition("")))
 	default:
 		p.wait("restore", r.Node, "the restored database on %s is starting", r.node.Name())
 	}

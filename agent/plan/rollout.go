@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -128,7 +129,7 @@ func commonFormat(c *facts.Cluster) (format uint32) {
 // advancePart prepares a part, begins its next node updates, or finishes it.
 func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if r.Status == model.PartHalted {
-		p.wait("halted", "", "the rollout of the %s is halted: %s; %s", r.Part, r.Reason, waysOut(c, r))
+		p.add(wait("halted", "", "the rollout of the %s is halted: %s", r.Part, r.Reason).With(waysOut(c, r)))
 		return
 	}
 	if change := health.RoleChangeBeforeUpdates(c); r.Part == model.PartAgents && change != "" {
@@ -186,19 +187,14 @@ func whyOutOfReach(c *facts.Cluster, r facts.Rollout) string {
 }
 
 // waysOut returns the operator's options for a halted part.
-func waysOut(c *facts.Cluster, r facts.Rollout) string {
-	ways, primary := "publish another desired state", c.State.Primary
+func waysOut(c *facts.Cluster, r facts.Rollout) model.Remedy {
+	ways := remedy.Publish("", "publish another desired state")
 	if q, quarantined := c.State.Quarantined[r.To.Release.Digest()]; quarantined {
-		ways += ", or try again with `ferryman rollout lift " + q.Key + "`"
+		ways = ways.Or(remedy.FixCause("").Then(remedy.Send(model.Request{Kind: model.RequestLift, Release: q.Key})).To("try again"))
 	} else if whyOutOfReach(c, r) == "" {
-		ways += ", or carry the update forward with `ferryman rollout continue`"
+		ways = ways.Or(fixThen(model.RequestContinue, "").To("carry the update forward"))
 	}
-	beyond := r.Part == model.PartDatabase &&
-		(c.State.Beyond(r.PartProgress) || positions.UnreadableBy(c, r.From.Target.Version, primary.Node, primary.Slot) != "")
-	if !r.First && !beyond {
-		ways += ", or roll back with `ferryman rollout abort`"
-	}
-	return ways
+	return ways.Or(rollBack(c, r))
 }
 
 // isInstalling reports whether a service has yet to come up for the first time.
@@ -273,13 +269,12 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *model.Wait {
 		return nil
 	}
 	if len(r.Carried) > 0 && c.Policy.Finalize == model.FinalizeManual && !r.Continue {
-		alternative := ", or `ferryman rollout abort` to roll back"
+		var note string
 		if r.Part == model.PartDatabase && c.State.Beyond(r.PartProgress) {
-			alternative = "; a rollback is impossible, because the previous version cannot read the data written since"
+			note = "; a rollback is impossible, because the previous version cannot read the data written since"
 		}
-		return wait("finalize", "",
-			"all nodes are running %s; run `ferryman rollout continue` to finalize the rollout%s",
-			describe(r.To.Target), alternative)
+		return wait("finalize", "", "all nodes are running %s%s", describe(r.To.Target), note).
+			With(remedy.Run(model.RequestContinue).To("finalize the rollout"), rollBack(c, r))
 	}
 	for _, n := range r.Nodes() {
 		if !n.HealthyFor(r.Part, c.Policy.MinHealthy, c.Now) {

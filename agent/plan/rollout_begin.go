@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -87,7 +88,7 @@ func (q updateQueue) add(id model.NodeID, update model.Passage) {
 // whyNoUpdateBegins returns why no node update may begin at all, or nil.
 func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []model.Step) *model.Wait {
 	if gate := upgrade.Gates(c.State, r.Part, r.PartProgress, r.Updated(), c.Now); !gate.Open() {
-		return wait(gate.Code, "", "%s", gate.Reason)
+		return gate.Wait("")
 	}
 	for _, n := range c.Nodes {
 		if r.Part == model.PartDatabase && !c.HasRoles() && isBeingTornDown(c, n, proposed) {
@@ -105,7 +106,7 @@ func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 	c, r, n := q.c, q.r, u.n
 	switch first := q.otherTier(n); {
 	case n.Member.Want != model.WantActive || !n.View.Reachable:
-		return wait("unreachable", n.ID(), "%s cannot be updated now: %s%s", u.name(), n.Down, n.Remedy()), false
+		return wait("unreachable", n.ID(), "%s cannot be updated now: %s", u.name(), n.Down).With(n.Recovery()), false
 	case r.Part == model.PartAgents:
 		w = q.checkAgent(u)
 		return w, w != nil
@@ -129,7 +130,7 @@ func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 		return nil, false
 	}
 	if other, gate := upgrade.Settled(c.Policy, disruption.ExcuseLaterTiers(c, c.Serving, n), n, c.Now); !gate.Open() {
-		return wait(gate.Code, other, "%s", gate.Reason), true
+		return gate.Wait(other), true
 	}
 	return nil, false
 }
@@ -153,7 +154,7 @@ func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 			"to give up its Raft vote", n.Name(), leaver.Name())
 	}
 	if gate = cmp.Or(gate, upgrade.Quorum(c.Nodes, n.ID())); !gate.Open() {
-		return wait(gate.Code, n.ID(), "the update of %s is waiting: %s", n.Name(), gate.Reason)
+		return gate.Prefixed("the update of %s is waiting: ", n.Name()).Wait(n.ID())
 	}
 	return u.blocker(q.budget, u.next())
 }
@@ -177,8 +178,9 @@ func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 		return nil
 	}
 	return wait("versions", n.ID(), "version %s on %s would run beside versions %s, and no preflight check "+
-		"has confirmed that they work together; run `ferryman rollout continue` if they do",
-		goal, n.Name(), strings.Join(slices.Sorted(maps.Keys(compared)), " and "))
+		"has confirmed that they work together",
+		goal, n.Name(), strings.Join(slices.Sorted(maps.Keys(compared)), " and ")).
+		With(remedy.Run(model.RequestContinue).If("they do"))
 }
 
 // cannotStart reports whether a service is seen to be down after MaxAttempts crashes or failed

@@ -23,7 +23,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return o.Node != n.ID() && o.IsRunning() && len(o.Status.LastKnown().Upkeep) > 0
 	}); {
 	case next.Code == "quorum", next.Code == "blocked", next.Code == "other-process":
-		return wait(next.Code, n.ID(), "%s", next.Wait)
+		return wait(next.Code, n.ID(), "%s", next.Wait).With(next.Remedy)
 	case u.Part == model.PartAgents || next.Done:
 		return nil
 	case hung: // the update needs that service, whose restart needs the update's place in the budget
@@ -34,10 +34,10 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 		return wait("primary-first", n.ID(), "%s is not receiving the primary's writes, so the primary gets "+
 			"the access rules first", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
-		return wait(next.Code, n.ID(), "%s", next.Wait)
+		return wait(next.Code, n.ID(), "%s", next.Wait).With(next.Remedy)
 	case next.Code == "no-primary" && health.RoleChange(c) == "" && c.PrimaryService().LastKnown().Running && !positions.PrimaryMayReopen(c):
 		// The primary needs the position of a replica that may be down until its own update.
-		return wait(next.Code, n.ID(), "%s", next.Wait)
+		return wait(next.Code, n.ID(), "%s", next.Wait).With(next.Remedy)
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		health.RoleChangeBeforeUpdates(c) == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
@@ -60,7 +60,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model
 	halts := c.Steps.AbortedSwitchovers(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
 	if _, why, ok := successor.Best(c, u.Goal.Target); next.Switchover && !ok && !halts && health.RoleChange(c) == "" {
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
-			"and no replica is ready: %s; repair a replica or add a node", n.Name(), why)
+			"and no replica is ready: %s", n.Name(), why).With(findReplica)
 	}
 	action := disruption.Action{Kind: disruption.Change, Node: n.ID(), Slot: n.Slot, Purpose: disruption.Update, Release: u.Goal.Release}
 	if leadsToStop(next) && !next.Switchover && next.Op != model.OpStage {

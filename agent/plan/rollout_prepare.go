@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -33,7 +34,7 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 		return pending
 	}
 	if gate := upgrade.Paused(c.State, r.PartProgress); !gate.Open() {
-		return []preparation{{wait: wait(gate.Code, "", "%s", gate.Reason)}}
+		return []preparation{{wait: gate.Wait("")}}
 	}
 	for _, n := range r.Nodes() {
 		switch {
@@ -41,7 +42,7 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 			// Skip it: its own update stages the release once the node is back.
 		case c.Updates()[n.ID()].Part == r.Part:
 		case c.AwaitsFirstReport(n):
-			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s%s", n.Name(), n.Down, n.Remedy())
+			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s", n.Name(), n.Down).With(n.Recovery())
 			pending = append(pending, preparation{wait: w})
 		default:
 			pending = append(pending, preparationsOn(c, r, n)...)
@@ -140,7 +141,8 @@ func notReady(c *facts.Cluster, node model.NodeID, target model.Target, why stri
 	if c.HasRoles() && target.Version == c.State.Complete[model.PartDatabase].Target.Version {
 		target.Version = "" // only the configuration changes
 	}
-	return wait("preflight", node, "%s is not ready for %s: %s", c.Name(node), describe(target), why)
+	return wait("preflight", node, "%s is not ready for %s: %s", c.Name(node), describe(target), why).
+		With(remedy.FixCause(c.Name(node)), publishWorking)
 }
 
 func prepare(c *facts.Cluster, p *proposal, r facts.Rollout, pending []preparation) {
@@ -162,8 +164,8 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st model
 		last := attempts.LastClosed().Outcome
 		w := notReady(c, st.Node, r.Goal().Target, last.Result.Blockers[0])
 		if r.Status == model.PartReverting {
-			w.Reason = fmt.Sprintf("%s cannot be rolled back: %s; fix that, or publish a new generation of the "+
-				"desired state to end the rollback", c.Name(st.Node), last.Result.Blockers[0])
+			w = wait(w.Code, w.Node, "%s cannot be rolled back: %s", c.Name(st.Node), last.Result.Blockers[0]).
+				With(remedy.FixCause(c.Name(st.Node)), remedy.Publish("", "publish a new generation of the desired state to end the rollback"))
 		}
 		p.add(w)
 		if r.StalledSince(since) {

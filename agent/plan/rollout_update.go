@@ -114,8 +114,8 @@ func (u nodeUpdate) advance(p *proposal) {
 			failPart(c, p, u.r, why)
 		}
 	case database && !n.View.Reachable:
-		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s%s",
-			n.Name(), c.UnreachableFor(n).Round(time.Second), n.Remedy())
+		p.add(wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s",
+			n.Name(), c.UnreachableFor(n).Round(time.Second)).With(n.Recovery()))
 	case database && successor.IsBeingRestored(c, n):
 		p.wait("switchover", n.ID(),
 			"the update of %s will continue once the old primary has resumed its "+
@@ -133,8 +133,8 @@ func (u nodeUpdate) advance(p *proposal) {
 			u.perform(p, next)
 		case u.givesWay(w):
 			u.abandon(p, "the node's update will be retried later: "+w.Reason)
-		case w.Reason == next.Wait:
-			p.wait("passage", n.ID(), "%s", next.Wait)
+		case w.Cause() == next.Wait:
+			p.add(wait("passage", n.ID(), "%s", next.Wait).With(next.Remedy))
 		default:
 			p.add(w)
 		}
@@ -188,7 +188,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":
-		p.wait("passage", n.ID(), "%s", next.Wait)
+		p.add(wait("passage", n.ID(), "%s", next.Wait).With(next.Remedy))
 	default:
 		if next.Op != model.OpVerify && needsPrimary(next.Op) {
 			u.cancelWaiting(p, "the replica must first connect to the current primary")

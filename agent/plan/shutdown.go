@@ -75,8 +75,8 @@ func (s stoppable) step(op model.Op) model.Step {
 // beginShutdown begins to stop the cluster once every running service has confirmed that nothing
 // would be lost.
 func beginShutdown(c *facts.Cluster, p *proposal) {
-	if why := whyNoShutdown(c); why != "" {
-		p.wait("shutdown", "", "the cluster will be stopped, but is waiting: %s", why)
+	if gate := whyNoShutdown(c); !gate.Open() {
+		p.add(gate.Prefixed("the cluster will be stopped, but is waiting: ").Wait(""))
 		return
 	}
 	for _, svc := range stoppables(c) {
@@ -95,7 +95,7 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 		}
 		if !harm.Open() {
 			p.add(wait("shutdown-refused", svc.node.ID(), "the cluster is not being stopped: %s", harm.Wait("").Cause()).
-				With(harm.Remedy, remedy.Set("stopped", "false", "publish a desired state without `stopped: true`")))
+				With(harm.Remedy, remedy.Start()))
 		}
 		if last == nil || !last.Outcome.Done() || last.Since.Before(c.State.Accepted.At) ||
 			c.Now.Sub(last.Outcome.Ended) >= shutdownCheckValid {
@@ -107,35 +107,36 @@ func beginShutdown(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// whyNoShutdown returns what must end before the cluster is stopped, or "".
-func whyNoShutdown(c *facts.Cluster) string {
+// whyNoShutdown returns what must end before the cluster is stopped.
+func whyNoShutdown(c *facts.Cluster) upgrade.Gate {
 	s := &c.State
 	primary, _ := c.Node(s.Primary.Node)
 	servesClients := func(p facts.Placed) bool { return p.Runs() && p.Traits.Clients }
 	switch op := operation.Conflict(health.Operations(c)&^operation.Starting, operation.TakeDown); {
 	case op != nil:
-		return op.Explain(s)
+		return explained("shutdown", op.Explain(s))
 	case len(c.Updates()) > 0:
-		return "a rollout is updating a node"
+		return upgrade.Closed("shutdown", "a rollout is updating a node")
 	case s.Major.In(model.MajorChecking):
-		return "a major upgrade is about to be undone"
+		return upgrade.Closed("shutdown", "a major upgrade is about to be undone")
 	case c.SinglePrimary && s.Primary.Epoch == 0 && s.Standby == nil, c.HasRoles() && (s.Topology == nil || !s.Topology.Created):
-		return "the database has not been created yet"
+		return upgrade.Closed("shutdown", "the database has not been created yet")
 	case s.Primary.Epoch > 0 && s.Standby == nil && !primary.View.Reachable:
-		return "the primary " + primary.Name() + " is unreachable" + primary.Remedy()
+		return upgrade.Closed("shutdown", "the primary %s is unreachable", primary.Name()).With(primary.Recovery())
 	case c.PrimaryService().Up() && !c.PrimaryService().LastKnown().Running:
-		return "the primary " + primary.Name() + " does not respond, so nothing can tell whether a stop would lose data; " +
-			"repair it; `ferryman status` shows the cause"
+		return upgrade.Closed("shutdown", "the primary %s does not respond, so nothing can tell whether a stop would lose data",
+			primary.Name()).With(remedy.Repair(primary.Name(), "fix the cause that `ferryman status` shows"))
 	case slices.ContainsFunc(c.Nodes, c.IsReportLate) && c.Elapsed(s.Accepted.At) < facts.StallAfter:
-		return firstNode(c.Nodes, c.IsReportLate).Name() + " has not reported its status"
+		return upgrade.Closed("shutdown", "%s has not reported its status", firstNode(c.Nodes, c.IsReportLate).Name())
 	case c.AnyPlaced(servesClients) && !c.AnyPlaced(func(p facts.Placed) bool { return servesClients(p) && p.IsRunning() }):
-		return "no SQL node is running, so nothing can tell whether a stop would lose tables; repair one"
+		return upgrade.Closed("shutdown", "no SQL node is running, so nothing can tell whether a stop would lose tables").
+			With(remedy.Repair("", "repair one"))
 	case c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Rule == model.RulePrimary || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute
 	}):
-		return "an operation that must not be interrupted is running"
+		return upgrade.Closed("shutdown", "an operation that must not be interrupted is running")
 	}
-	return ""
+	return upgrade.Gate{}
 }
 
 // stopServices stops the services wave by wave. It waits for an unreachable primary, and for other
@@ -155,8 +156,8 @@ func stopServices(c *facts.Cluster, p *proposal) {
 		case !svc.node.Primary && c.IsOverdue(svc.node):
 		case current != nil && (current.wave != svc.wave || c.HasRoles()): // a member of a group stops all of them
 		case !reachable:
-			p.wait("unreachable", svc.node.ID(), "the database on %s cannot be stopped: %s%s",
-				svc.node.Name(), svc.node.Down, svc.node.Remedy())
+			p.add(wait("unreachable", svc.node.ID(), "the database on %s cannot be stopped: %s",
+				svc.node.Name(), svc.node.Down).With(remedy.BringBack(svc.node.Name())))
 			if svc.node.Primary {
 				return
 			}
@@ -169,7 +170,7 @@ func stopServices(c *facts.Cluster, p *proposal) {
 		p.move(model.Transition{Kind: model.MoveShutdown, Shutdown: model.ShutdownStopped})
 		return
 	}
-	p.wait("stopped", "", "the cluster is %s; to start it, publish a desired state without `stopped: true`", shutdown.Phase)
+	p.add(wait("stopped", "", "the cluster is %s", shutdown.Phase).With(remedy.Start().To("start it")))
 }
 
 // awaitStart ends the shutdown once every node is back, so that a host that boots late is not
@@ -186,7 +187,7 @@ func awaitStart(c *facts.Cluster, p *proposal) {
 	case c.Elapsed(since) >= limit.Std():
 		p.move(model.Transition{Kind: model.MoveShutdown, Reason: missing.Name() + " has not returned within " + limit.String()})
 	default:
-		p.wait("shutdown", missing.ID(), "the cluster is starting, and is waiting for %s: %s%s",
-			missing.Name(), missing.Down, missing.Remedy())
+		p.add(wait("shutdown", missing.ID(), "the cluster is starting, and is waiting for %s: %s",
+			missing.Name(), missing.Down).With(missing.Recovery()))
 	}
 }

@@ -237,8 +237,8 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Servi
 	case !in.Initialised || needsNewCopy(c, n, in):
 		st.Op, st.Args.Force = model.OpClone, in.Initialised
 		if st.Args.Force && len(in.SetAside) >= disruption.MaxClones {
-			p.wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
-				"preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
+			p.add(wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
+				"preserved data directories", n.Name(), in.Reason, len(in.SetAside)).With(removePreserved(n.Name())))
 			return
 		}
 		failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot)
@@ -269,7 +269,7 @@ func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in model.Instance,
 	switch other := busyWith(c, model.OpFollow, proposed); {
 	case in.Writable:
 		return wait("foreign-data", n.ID(), "%s has a database that accepts writes, so it cannot join a standby "+
-			"cluster; stop it and move its data directory away", n.Name())
+			"cluster", n.Name()).With(discardData(n.Name()))
 	case in.Adoption == nil:
 		return wait("foreign-data", n.ID(), "the existing database on %s has not been checked yet, so "+
 			"it cannot join the standby cluster yet", n.Name())

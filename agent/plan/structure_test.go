@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"go/types"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -47,6 +48,23 @@ func TestPlannerRulesHaveNoReturnValues(t *testing.T) {
 		if slices.ContainsFunc(f.Type.Params.List, isProposal) || f.Recv != nil && isProposal(f.Recv.List[0]) {
 			t.Errorf("%s: %s takes a proposal and returns a result; split it into a check and an action",
 				at, f.Name)
+		}
+	})
+}
+
+// Commands that only show something are not remedies.
+var handWrittenCommand = regexp.MustCompile("`ferryman\\b( (status|nodes|events|rollout status)`)?")
+
+func TestOnlyRemediesNameCommands(t *testing.T) {
+	t.Parallel()
+	dirs := []string{".", "internal/*", "internal/facts/*", "../../upgrade", "../../internal/rules/*"}
+	inspect(t, dirs, func(at token.Position, n ast.Node) {
+		if text, ok := n.(*ast.BasicLit); ok {
+			for _, match := range handWrittenCommand.FindAllStringSubmatch(text.Value, -1) {
+				if match[1] == "" {
+					t.Errorf("%s: %s names a command; give the wait a remedy from internal/rules/remedy", at, text.Value)
+				}
+			}
 		}
 	})
 }

@@ -1,12 +1,11 @@
 package plan
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
-	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -31,8 +30,7 @@ func hideSuperseded(s model.State, v model.View) model.View {
 				in := svc.LastKnown()
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before, in.Earlier = "", 0, nil, nil
-				in.Reason = "the node will be re-cloned, because a restore or `ferryman resume " +
-					"--authoritative` chose other data"
+				in.Reason = "the node will be re-cloned, because a restore or an operator has chosen other data"
 				if s.Major.Holds(id) {
 					in.Reason = "the node's data are not of the cluster's major version"
 				} else if s.Restore != nil {
@@ -47,31 +45,21 @@ func hideSuperseded(s model.State, v model.View) model.View {
 	return v
 }
 
-// remedyForPrimary returns usual, a remedy for a failed primary that names a failover, unless no
-// other node has the primary's data yet, so that none can be promoted. An uncommitted restore needs
-// the failover as its fence.
-func remedyForPrimary(c *facts.Cluster, usual string) string {
+// adviseOnPrimary returns w with the usual remedies for a failed primary, which name a failover,
+// unless no other node has the primary's data yet, so that none can be promoted. An uncommitted
+// restore needs the failover as its fence.
+func adviseOnPrimary(c *facts.Cluster, w *model.Wait, usual ...model.Remedy) *model.Wait {
 	s := &c.State
 	mayHaveData := func(n upgrade.Node) bool {
 		lacksData := s.IsSuperseded(n.ID()) || n.Member.Lost || n.View.Reachable && !c.ServiceOn(n).LastKnown().Initialised
 		return !n.Primary && !n.Member.Witness && (!lacksData || s.Major.Holds(n.ID()))
 	}
 	if len(s.Superseded) == 0 || s.Restore.Open() && !s.Restore.Committed() || slices.ContainsFunc(c.Nodes, mayHaveData) {
-		return usual
+		return w.With(usual...)
 	}
-	var restore, delay, force string
-	if len(s.BackupSets()) > 0 {
-		restore = "run `ferryman restore`, "
-	}
-	if operation.Admit(s, c.Now, operation.Requests[model.RequestUnmanage]) != nil {
-		delay = fmt.Sprintf(" (accepted once this has lasted for %s)", c.Policy.SwitchoverTimeout)
-	}
-	if !c.PrimaryReachable() {
-		force = fmt.Sprintf(", adding --force once you are sure that %s is down", c.PrimaryName())
-	}
-	return fmt.Sprintf("no other node has finished cloning its data, so none can be promoted; recover %s, %sor return to "+
-		"a node's previous data with `ferryman pause`%s and `ferryman resume --authoritative NODE`%s",
-		c.PrimaryName(), restore, delay, force)
+	return wait(w.Code, w.Node, "%s; no other node has finished cloning its data, so none can be promoted", w.Reason).
+		With(remedy.Repair(c.PrimaryName(), "recover "+c.PrimaryName()), restoreBackup(c),
+			makeAuthoritative(c, model.AnyNode).To("return to a node's previous data"))
 }
 
 // awaitsReclone reports whether the update of n to goal can go no further until the primary accepts

@@ -14,8 +14,8 @@ func TestPrimaryIsLostBeforeItsDataWereCloned(t *testing.T) {
 	t.Parallel()
 	superseding := func(x *sit, nodes ...model.NodeID) *sit { x.s.Superseded = nodes; return x }
 	lost := func(x *sit) *sit { return x.silent("n1", time.Minute).lead("n2") }
-	const failover, restore, resume = "--primary-is-dead", "`ferryman restore`", "--authoritative NODE`, adding --force"
-	const delay = "accepted once"
+	const failover, restore, resume = "--primary-is-dead", "`ferryman restore`", "--authoritative NODE --force`"
+	const delay = "wait until this has lasted"
 	for name, tt := range map[string]struct {
 		x    *sit
 		want []string

@@ -32,8 +32,8 @@ func superviseSteps(c *facts.Cluster, p *proposal) {
 			p.close(c, st, model.StatusFailed,
 				"this operation was planned by a previous Raft leader and is no longer safe: "+risk)
 		case member && !st.Op.ByLeader() && !n.View.Reachable:
-			p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s%s",
-				st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second), n.Remedy())
+			p.add(wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s",
+				st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second)).With(n.Recovery()))
 		}
 	}
 }

@@ -225,9 +225,8 @@ func (sw switchover) promote(p *proposal) {
 	switch {
 	case sw.to.ID() == "":
 	case !reachable:
-		p.wait("primary-lost", sw.To, "the new primary %s (epoch %d) is unreachable; "+
-			"it will be promoted when it responds; if its host is lost, make sure that it stays off and run "+
-			"`ferryman failover --primary-is-dead`", sw.to.Name(), epoch)
+		p.add(wait("primary-lost", sw.To, "the new primary %s (epoch %d) is unreachable; "+
+			"it will be promoted when it responds", sw.to.Name(), epoch).With(replaceLostPrimary(c)))
 		if c.Steps.PrimaryRestartedInEpoch() {
 			return // its data must be compared with the replicas' first
 		}

@@ -59,11 +59,10 @@ func (sw switchover) keptAllWrites() bool {
 }
 
 func (sw switchover) awaitOldPrimary(p *proposal) {
-	p.wait("unreachable", sw.From, "the switchover was aborted; the primary %s is unreachable "+
-		"and will be made writable again when it responds%s", sw.from.Name(), sw.from.Remedy())
+	p.add(wait("unreachable", sw.From, "the switchover was aborted; the primary %s is unreachable "+
+		"and will be made writable again when it responds", sw.from.Name()).With(sw.from.Recovery()))
 	if !sw.c.LeaseEnforced() {
-		p.wait("primary-lost", sw.From, "failover is manual; if %s is lost, make sure that it accepts no writes "+
-			"and run `ferryman failover --primary-is-dead`", sw.from.Name())
+		p.add(wait("primary-lost", sw.From, "failover is manual, so nothing replaces the primary %s automatically", sw.from.Name()).With(replaceLostPrimary(sw.c)))
 	}
 }
 

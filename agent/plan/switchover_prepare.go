@@ -7,6 +7,7 @@ import (
 	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/ancestry"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -40,9 +41,9 @@ func (sw switchover) prepare(p *proposal) {
 		return
 	}
 	if svc := c.PrimaryService(); svc.Up() && !svc.LastKnown().Running { // a fence would hang, and delay a failover
-		p.wait("no-answer", sw.From, "the switchover is waiting for the database on the primary %s to respond; "+
-			"check its server log, or accept possible data loss: stop it and run `ferryman failover %s --primary-is-dead`",
-			sw.from.Name(), sw.to.Name())
+		p.add(wait("no-answer", sw.From, "the switchover is waiting for the database on the primary %s to respond",
+			sw.from.Name()).
+			With(remedy.Repair(sw.from.Name(), "check its server log"), remedy.ReplacePrimary(sw.from.Name(), sw.to.Name())))
 		return
 	}
 	if harm := disruption.Harmless(c, disruption.FenceOf(c)); !harm.Open() && !sw.awaitsConnections() {
@@ -131,8 +132,8 @@ func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Targ
 	}
 	to, why, ok := successor.Best(c, target)
 	if !ok {
-		p.wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
-			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)
+		p.add(wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
+			"and no replica is ready: %s", n.Name(), why).With(findReplica, rollBack(c, c.Rollout(model.PartDatabase))))
 		return
 	}
 	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: disruption.ByRollout})

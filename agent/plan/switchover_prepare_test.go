@@ -53,7 +53,7 @@ func TestUnresponsivePrimaryHasARemedy(t *testing.T) {
 	for remedy, in := range map[string]*sit{
 		"`ferryman failover n2 --primary-is-dead`": calm(3).switching(nil).candidateChecked().
 			instance("n1", func(in *model.Instance) { in.Running = false }),
-		"start its agent": calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second),
+		"bring n1 back": calm(3).member("n1", leaving).document(nodes(2)).silent("n1", time.Second),
 	} {
 		if d := plan.Next(in.s, in.v, t0); !waitsFor(d, remedy) {
 			t.Errorf("got the waits %s, want the remedy %s", waits(d), remedy)

@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -152,12 +153,13 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 	switch {
 	case next.Switchover && health.RoleChange(c) == "" && !health.PrimaryHealthy(c) && c.PrimaryService().LastKnown().Refuses == "" &&
 		c.Policy.PrimaryUpdate != model.PrimaryUpdateSwitchover:
-		consent := "set rollout.primaryUpdate: switchover"
+		consent := remedy.Set("rollout.primaryUpdate", "switchover", "set rollout.primaryUpdate: switchover")
 		if c.State.Format < model.FormatOperations {
-			consent = "run `ferryman switchover`"
+			consent = switchOver(c)
 		}
 		return upgrade.Next{Code: "blocked", Wait: "the primary " + n.Name() + " is not accepting writes or cannot " +
-			"be queried, so a switchover might lose data that only it has; repair it, or " + consent + " to accept that"}
+			"be queried, so a switchover might lose data that only it has",
+			Remedy: remedy.Repair(n.Name(), "repair it").Or(consent.To("accept that"))}
 	case newer == "" || n.Primary || c.State.Format < model.FormatControls:
 		return next
 	case !health.PrimaryHealthy(c):

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -46,7 +47,7 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	case unset >= 0:
 		ch.wait("topology", "", "the desired state must set database.engine and database.roles.%s.count", c.Roles[unset].Name)
 	case c.State.Format < model.FormatControls:
-		ch.wait("topology", "", "database.roles is not supported by an older agent in this cluster; upgrade all agents")
+		ch.add(wait("topology", "", "database.roles is not supported by an older agent in this cluster").With(upgradeAgents))
 	case c.State.Topology == nil && c.State.Initialised:
 		if d, why := adoptedTopology(c); why != "" {
 			ch.wait("topology", "", "the database cannot be adopted yet: %s", why)
@@ -85,8 +86,8 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 		}
 		for _, svc := range c.View.Nodes[n.ID()].Status.Services {
 			if svc.LastKnown().Initialised || svc.Up() {
-				ch.wait("foreign-data", n.ID(), "%s has a database that this cluster did not create (service %s); "+
-					"run `ferryman adopt %[1]s` to use it, or stop it and move its data directory away", n.Name(), svc.Slot)
+				ch.add(wait("foreign-data", n.ID(), "%s has a database that this cluster did not create (service %s)", n.Name(), svc.Slot).
+					With(adoptOrDiscard(n.Name())))
 				return
 			}
 		}
@@ -99,10 +100,10 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	case ready < doc.Nodes:
 		ch.wait("topology", "", "the database will be created when all %d nodes are ready (%d so far)", doc.Nodes, ready)
 	case len(missing) > 0:
-		ch.wait("missing-service", "", "the database cannot be created: %s", spares.explain(describeMissing(missing)))
+		ch.add(spares.explain(describeMissing(missing)).Prefixed("the database cannot be created: ").Wait(""))
 		spares.run(c, ch, layout.Draft{})
-	case critical != "":
-		ch.wait("colocation", "", "the database will not be created: %s", spares.explain(critical))
+	case !critical.Open():
+		ch.add(spares.explain(critical).Prefixed("the database will not be created: ").Wait(""))
 		spares.run(c, ch, layout.Draft{})
 	case spares.pending(d) != "":
 		ch.wait("topology", "", "the database cannot be created yet: %s", spares.pending(d))
@@ -112,17 +113,17 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	}
 }
 
-// whyCritical returns how t depends on a single host, or "" if it does not or if that is allowed.
-func whyCritical(c *facts.Cluster, t *model.Topology) string {
+// whyCritical returns a closed gate if t depends on a single host, unless that is allowed.
+func whyCritical(c *facts.Cluster, t *model.Topology) upgrade.Gate {
 	host := t.CriticalHost()
 	for _, role := range t.Roles {
 		if host != "" && role.Arbitrates && !c.State.Accepted.Document.Database.Roles[role.Name].AllowColocation {
-			return fmt.Sprintf("host %s would run the only arbitrator and a member of every node group, "+
-				"so its loss would stop the database; add a host without data nodes for the %s role, or "+
-				"set database.roles.%[2]s.allowColocation", host, role.Name)
+			return upgrade.Closed("colocation", "host %s would run the only arbitrator and a member of every node group, "+
+				"so its loss would stop the database", host).
+				With(remedy.AddNode("add a host without data nodes for the "+role.Name+" role"), allowColocation(role.Name))
 		}
 	}
-	return ""
+	return upgrade.Gate{}
 }
 
 // PreviewAdoption returns the topology with which the cluster would adopt the existing database of
@@ -194,7 +195,7 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 				group[0].Role, d.Replicas, group[0].Group, facts.Count(len(group), "member"))
 		}
 	}
-	return d, whyCritical(c, &d.Topology)
+	return d, whyCritical(c, &d.Topology).Reason
 }
 
 // recordCreation records that the database has been up, and may have data from now on. A freeze or
@@ -227,7 +228,8 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 		}
 		switch d := draft(c); {
 		case now.Address != p.Address && (p.KeepsAddress() || p.Traits.Grouped && p.MayServe()):
-			ch.wait("topology", p.Node, "the address of %s cannot change; set it back to %s in agent.yaml", p.Name(), p.Address)
+			ch.add(wait("topology", p.Node, "the address of %s cannot change", p.Name()).
+				With(remedy.Repair(p.Host, "set it back to "+p.Address+" in agent.yaml")))
 		case now != p.Placement:
 			d.Set(now)
 			ch.commit(d, "%s node %d is now at %s on %s", p.Role, p.ID, now.Address, now.Host)
@@ -243,18 +245,18 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 		if p.Stage == model.StageLeaving || !vacant && c.State.Members[p.Node].Want != model.WantLeaving {
 			continue
 		}
-		if vacant && topology.WhyIrreplaceable(c, p) != "" {
-			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), topology.WhyIrreplaceable(c, p))
+		if vacant && topology.WhyIrreplaceable(c, p) != nil {
+			ch.add(topology.WhyIrreplaceable(c, p))
 			continue
 		}
 		spares := checkSpares(c)
-		d, code, why := withReplacement(c, p)
-		if p.Traits.Grouped && (why != "" || !vacant) {
+		d, gate := withReplacement(c, p)
+		if p.Traits.Grouped && (!gate.Open() || !vacant) {
 			spares.run(c, ch, d)
 		}
 		switch {
-		case why != "":
-			ch.wait(code, p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
+		case !gate.Open():
+			ch.add(gate.Prefixed("%s cannot be replaced yet: ", p.Name()).Wait(p.Node))
 			if !p.KeepsAddress() && spares.pending(d) == "" {
 				ch.missing[p.Role]++
 			}
@@ -267,51 +269,50 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 }
 
 // withReplacement returns the topology in which a spare has taken over from p. If none can, it
-// returns a wait code and the reason.
-func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, code, why string) {
+// returns a closed gate.
+func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, gate upgrade.Gate) {
 	spares := checkSpares(c)
-	d, code, why = replaceWith(c, p, spares.usable(false))
-	if why != "" && topology.IsVacant(c, p) { // nothing is lost by trying a doubtful spare
-		d, code, why = replaceWith(c, p, spares.usable(true))
+	d, gate = replaceWith(c, p, spares.usable(false))
+	if !gate.Open() && topology.IsVacant(c, p) { // nothing is lost by trying a doubtful spare
+		d, gate = replaceWith(c, p, spares.usable(true))
 	}
 	switch {
-	case why != "" && p.Traits.Grouped:
-		return draft(c), code, spares.explain(why)
+	case !gate.Open() && p.Traits.Grouped:
+		return draft(c), spares.explain(gate)
 	case spares.pending(d) != "":
-		return d, "topology", spares.pending(d)
+		return d, upgrade.Closed("topology", "%s", spares.pending(d))
 	}
-	return d, code, why
+	return d, gate
 }
 
-func replaceWith(c *facts.Cluster, p facts.Placed, spares []model.Placement) (d layout.Draft, code, why string) {
+func replaceWith(c *facts.Cluster, p facts.Placed, spares []model.Placement) (d layout.Draft, gate upgrade.Gate) {
 	d = draft(c)
 	d.Spares = slices.DeleteFunc(spares, func(s model.Placement) bool {
 		return p.KeepsAddress() && s.Address != p.Address
 	})
 	switch placed := d.Place(p.Placement); {
 	case !placed && p.Pinned && !topology.IsVacant(c, p):
-		return d, "only-service", fmt.Sprintf("it is the only running %s service; "+
-			"raise database.roles.%[1]s.count first", p.Role)
+		return d, upgrade.Closed("only-service", "it is the only running %s service", p.Role).With(raiseCount(p.Role))
 	case !placed && p.KeepsAddress():
-		return d, "replace", fmt.Sprintf("the replacement service must have the address %s; bring %s "+
-			"back, or start a new agent at that address", p.Address, p.Host)
+		return d, upgrade.Closed("replace", "the replacement service must have the address %s", p.Address).
+			With(remedy.BringBack(p.Host), remedy.Other("start a new agent at that address"))
 	case !placed:
-		return d, "missing-service", describeMissing(map[string]int{p.Role: 1})
+		return d, describeMissing(map[string]int{p.Role: 1})
 	case p.Traits.Grouped && c.State.Topology.CriticalHost() == "":
 		// An arbitrator is replaced in any case, because a badly placed one is better than none.
-		return d, "colocation", whyCritical(c, &d.Topology)
+		return d, whyCritical(c, &d.Topology)
 	}
-	return d, "", ""
+	return d, gate
 }
 
-func describeMissing(missing map[string]int) string {
+func describeMissing(missing map[string]int) upgrade.Gate {
 	var parts []string
 	for _, role := range slices.Sorted(maps.Keys(missing)) {
 		parts = append(parts, facts.Count(missing[role], "more "+role+" service"))
 	}
-	return "the cluster needs " + strings.Join(parts, " and ") +
-		"; add a host whose agent.yaml lists the role under services (members of " +
-		"a node group need separate hosts and empty data directories)"
+	return upgrade.Closed("missing-service", "the cluster needs %s", strings.Join(parts, " and ")).
+		With(remedy.AddNode("add a host whose agent.yaml lists the role under services (members of " +
+			"a node group need separate hosts and empty data directories)"))
 }
 
 func describePlacements(all []model.Placement) string {

@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -46,8 +47,8 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 		case s.Status.LastKnown().Adoption == nil:
 			stopPlaced(c, p, s)
 		default:
-			p.wait("foreign-data", s.Node, "service %s on %s is running but is not a member of the database cluster; stop it",
-				s.Slot, s.Host)
+			p.add(wait("foreign-data", s.Node, "service %s on %s is running but is not a member of the database cluster",
+				s.Slot, s.Host).With(remedy.Manual(model.ActionStop, s.Host, "stop it")))
 		}
 	}
 }
@@ -206,8 +207,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 		return !st.Outcome.Done() || st.ID < since
 	})
 	if len(restarts) >= maxTopologyRestarts {
-		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; fix the cause "+
-			"in the service's log, or correct the desired state", needs, len(restarts))
+		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped", needs, len(restarts)).
+			With(remedy.Repair(s.Host, "fix the cause in the service's log"), publishWorking)
 	}
 	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && topology.RestartAdmits(c, s, o) }) || !s.MayServe() {
 		return nil
@@ -228,7 +229,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 		}
 	}
 	if gate := upgrade.Gates(c.State, r.Part, model.PartProgress{Continue: true}, nil, c.Now); !gate.Open() {
-		return wait(gate.Code, s.Node, "%s, but %s", needs, gate.Reason)
+		return gate.Prefixed("%s, but ", needs).Wait(s.Node)
 	}
 	return nil
 }
@@ -266,8 +267,8 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus)
 		return nil
 	}
 	if taken, _ := c.View.Connected(c.State.Topology, s.ID); taken && s.Traits.Grouped && s.Since > 1 && s.IsStopped() {
-		return wait("tier", s.Node, "service %s will be started once its node ID is free; if the host that it "+
-			"replaces has no running agent, stop the service there", s.Name())
+		return wait("tier", s.Node, "service %s will be started once its node ID is free", s.Name()).
+			With(remedy.Other("stop the service there").If("the host that it replaces has no running agent"))
 	}
 	for _, o := range c.Placed {
 		known := o.Status.LastKnown().Membership.Current(s.Since)

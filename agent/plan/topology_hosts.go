@@ -5,6 +5,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/topology"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -12,7 +13,7 @@ import (
 // isHostNeeded reports whether the dead host n must not be replaced.
 func isHostNeeded(c *facts.Cluster, n upgrade.Node) bool {
 	return c.State.Topology != nil && c.State.Topology.Created && !topology.DatabaseUp(c) || c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Node == n.ID() && (s.KeepsAddress() || topology.WhyIrreplaceable(c, s) != "")
+		return s.Node == n.ID() && (s.KeepsAddress() || topology.WhyIrreplaceable(c, s) != nil)
 	})
 }
 
@@ -24,16 +25,17 @@ func shrinkUnused(c *facts.Cluster, p *proposal, nodes census) {
 	case c.State.Topology == nil || len(nodes.roles) > 0 || len(next.moves) > 0 || next.checking:
 		// The topology is not final, so any host may turn out to be needed.
 	case len(unused) == 0:
-		p.wait("shrink", "", "the cluster has more nodes than desired, but none can be removed, because "+
-			"each runs a database service; lower a count under database.roles, or move a node's services "+
-			"with `ferryman leave`")
+		p.add(wait("shrink", "", "the cluster has more nodes than desired, but none can be removed, because "+
+			"each runs a database service").
+			With(moreNodes, remedy.Publish("database.roles", "lower a count under database.roles"),
+				remedy.Leave(model.AnyNode).To("move a node's services")))
 	case down != nil: // the extra host may be meant to replace it
 		p.wait("shrink", down.ID(), "the cluster has more nodes than desired, but none is removed while %s is "+
 			"unreachable", down.Name())
 	case c.View.Hosts.Minimal && whyNoProvisioning(c) == "":
-		p.wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server "+
-			"might stop a host that runs a database service; remove the unused node with `ferryman leave "+
-			"%s`", unused[0].Name())
+		p.add(wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server "+
+			"might stop a host that runs a database service").
+			With(remedy.Leave(unused[0].Name()).To("remove the unused node")))
 	default:
 		shrink(c, p, unused)
 	}
@@ -48,8 +50,8 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 			return "service " + s.Name() + " must be removed first"
 		case s.Traits.KeepsAddress: // its replacement cannot join before this node has left
 		default:
-			if _, _, why := withReplacement(c, s); why != "" {
-				return s.Name() + " needs a replacement: " + why
+			if _, gate := withReplacement(c, s); !gate.Open() {
+				return s.Name() + " needs a replacement: " + gate.Reason
 			}
 		}
 		if s.Node == n.ID() && !s.Healthy() && topology.MayHaveOnlyCopy(c, s) {
@@ -61,15 +63,15 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 
 // whyAbsentNodeStays returns why a leaving node that is unreachable must remain a member, or "". If
 // its host returns, its agent has to start a service that the database cannot do without.
-func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
+func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) (why string, fix model.Remedy) {
 	s, needed := c.FirstPlaced(func(s facts.Placed) bool {
 		return s.Node == n.ID() && s.Runs() && (s.Pinned || topology.MayHaveOnlyCopy(c, s))
 	})
 	if !needed || n.Member.Lost || n.Suffrage == "" {
-		return ""
+		return "", fix
 	}
-	return "the database still needs " + s.Name() + "; bring its host back, start a new agent at its " +
-		"address, or remove it with `ferryman leave --revoke`"
+	return "the database still needs " + s.Name(), remedy.BringBack(n.Name()).
+		Or(n.StartWithout, remedy.Other("start a new agent at its address"), remedy.Revoke(n.Name()).To("remove it"))
 }
 
 // firstToStop chooses the service of a leaving node to stop next. An unhealthy service for clients

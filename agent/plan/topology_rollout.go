@@ -96,7 +96,7 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 	case leaving && s.Tier > 0 && s.MayServe():
 		return wait("leave", behind.Node, "the rollout is waiting for %s to be replaced", behind.Name())
 	case !s.Observed:
-		return wait("unreachable", s.Node, "%s cannot be updated now: %s%s", s.Name(), n.Down, n.Remedy())
+		return wait("unreachable", s.Node, "%s cannot be updated now: %s", s.Name(), n.Down).With(n.Recovery())
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
 		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
 	case c.Steps.IsRunning(model.OpRedistribute) || c.Steps.IsRunning(model.OpAddGroup):

@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -61,13 +62,13 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			d.Set(surplus.Placement)
 			switch {
 			case surplus.Pinned:
-				ch.wait("topology", surplus.Node, "%s will not be removed while no other %s service is running; "+
-					"bring the other's host back, or raise database.roles.%[2]s.count again",
-					surplus.Name(), role.Name)
-			case whyCritical(c, &d.Topology) != "" && c.State.Topology.CriticalHost() == "":
-				ch.wait("colocation", surplus.Node, "%s will not be removed, because the loss of host %s would then "+
-					"stop the database; raise the count again, or set database.roles.%s.allowColocation",
-					surplus.Name(), d.CriticalHost(), role.Name)
+				ch.add(wait("topology", surplus.Node, "%s will not be removed while no other %s service is running",
+					surplus.Name(), role.Name).
+					With(remedy.Manual(model.ActionBringBack, "", "bring the other's host back"), raiseCount(role.Name)))
+			case !whyCritical(c, &d.Topology).Open() && c.State.Topology.CriticalHost() == "":
+				ch.add(wait("colocation", surplus.Node, "%s will not be removed, because the loss of host %s would then "+
+					"stop the database",
+					surplus.Name(), d.CriticalHost()).With(raiseCount(role.Name), allowColocation(role.Name)))
 			default:
 				ch.commit(d, "%s will be removed", surplus.Name())
 			}
@@ -85,10 +86,10 @@ func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role model.R
 	d.Spares = spares.usable(false)
 	missing := d.Grow(role, count, model.StageAnnounced)
 	added := slices.DeleteFunc(d.OfRole(role.Name), func(p model.Placement) bool { return p.Since != d.Generation })
-	code, why := "missing-service", describeMissing(map[string]int{role.Name: missing})
+	why := describeMissing(map[string]int{role.Name: missing})
 	switch {
 	case missing == 0 && spares.pending(d) != "":
-		code, why = "topology", spares.pending(d)
+		why = upgrade.Closed("topology", "%s", spares.pending(d))
 		spares.run(c, ch, d)
 	case len(added) > 0 && (missing == 0 || !role.Grouped):
 		ch.commit(d, "adding %s", describePlacements(added))
@@ -100,8 +101,8 @@ func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role model.R
 	default:
 		ch.missing[role.Name] += missing
 	}
-	ch.wait(code, "", "the %s role cannot grow from %d to %d services: %s", role.Name,
-		len(c.State.Topology.OfRole(role.Name)), count, why)
+	ch.add(why.Prefixed("the %s role cannot grow from %d to %d services: ", role.Name,
+		len(c.State.Topology.OfRole(role.Name)), count).Wait(""))
 }
 
 // shrinkGroups begins to remove one member from each group.
@@ -147,7 +148,7 @@ func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 		case p.Stage != model.StageLeaving:
 		case topology.HoldsData(c, p) && !topology.HasHealthyPeer(c, p):
 			ch.wait("topology", p.Node, "%s will not be removed while no other member of its node group is healthy", p.Name())
-		case p.IsStopped() || topology.IsVacant(c, p) && topology.WhyIrreplaceable(c, p) == "":
+		case p.IsStopped() || topology.IsVacant(c, p) && topology.WhyIrreplaceable(c, p) == nil:
 			d := draft(c)
 			d.Remove(p.ID)
 			ch.commit(d, "%s was removed", p.Name())
@@ -248,18 +249,18 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	failure, pause := haltingFailure(c, s), upgrade.Paused(c.State, model.PartProgress{})
 	switch why := topology.WhyNotSettled(c); {
 	case able && failure != nil:
-		p.wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; a data node may fail to start "+
-			"until that table is rebuilt (ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY), so do that first, fix the cause, "+
-			"then run `ferryman restart`", model.Brief(failure.Reason))
+		p.add(wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; a data node may fail to start "+
+			"until that table is rebuilt (ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY)", model.Brief(failure.Reason)).
+			With(remedy.Other("do that first").Then(remedy.FixCause(s.Host)).Then(remedy.Run(model.RequestRestart))))
 	case !pause.Open():
-		p.wait(pause.Code, "", "%s later: %s", task, pause.Reason)
+		p.add(pause.Prefixed("%s later: ", task).Wait(""))
 	case why != "":
 		p.wait("topology", "", "%s when all services are ready: %s", task, why)
 	case isMidRollout(c) || c.Steps.AnyOpen(disruption.IsStop):
 		p.wait("topology", "", "%s after the current rollout or restart", task)
 	case !able:
-		p.wait("topology", "", "%s once a service that can run the %s operation is up; in "+
-			"database.roles, raise the count of the role that runs it", task, st.Op)
+		p.add(wait("topology", "", "%s once a service that can run the %s operation is up", task, st.Op).
+			With(remedy.Publish("database.roles", "in database.roles, raise the count of the role that runs it")))
 	default:
 		st.Node, st.Service = s.Node, s.Slot
 		p.attempt(c, st, 0)

@@ -9,6 +9,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/model"
+	"ferryman/upgrade"
 )
 
 // A spare passes a preflight before it joins a group, because healthy services are stopped or
@@ -121,7 +122,7 @@ func (all spareChecks) pending(d layout.Draft) string {
 }
 
 // explain puts the problems of the spares before why, the reason for which no spare fits.
-func (all spareChecks) explain(why string) string {
+func (all spareChecks) explain(why upgrade.Gate) upgrade.Gate {
 	var problems []string
 	for _, s := range all {
 		if s.problem != "" {
@@ -131,7 +132,7 @@ func (all spareChecks) explain(why string) string {
 	if len(problems) == 0 {
 		return why
 	}
-	return strings.Join(problems, "; ") + "; without such a host, " + why
+	return why.Prefixed("%s; without such a host, ", strings.Join(problems, "; "))
 }
 
 // run proposes the checks that are due on the spares that d uses, and on those that have failed.

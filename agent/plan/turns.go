@@ -12,6 +12,7 @@ import (
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/agent/plan/internal/facts/topology"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -147,8 +148,8 @@ func (t turn) proceed(p *proposal) {
 	case blocked != nil:
 		p.add(blocked)
 	case t.Phase == model.TurnReserved:
-		p.wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances (see their status); to let "+
-			"other hosts go first, run `ferryman hosts cancel %[1]s`", t.n.Name())
+		p.add(wait("turn", t.n.ID(), "host %s is waiting for the turns of its other instances (see their status)", t.n.Name()).
+			With(remedy.RunFor(model.RequestCancelTurn, t.n.Name()).To("let other hosts go first")))
 	case t.n.Primary && len(c.Steps.AbortedFences(t.At)) >= facts.MaxAttempts:
 		t.fail(p, "the switchover was aborted three times")
 	case t.n.Primary && slices.ContainsFunc(c.Steps.FailedAfter(t.At), func(st model.Step) bool {
@@ -258,8 +259,9 @@ func (t turn) await(p *proposal, activity string) {
 		p.move(model.Transition{Kind: model.MoveHaltHosts, Node: n.ID(),
 			Reason: fmt.Sprintf("the turn took longer than %s: the host %s", t.For, activity)})
 	default:
-		p.wait("turn-overdue", n.ID(), "host %s is overdue and %s%s; to end its turn anyway, run `ferryman hosts cancel %[1]s`",
-			n.Name(), activity, n.Remedy())
+		p.add(wait("turn-overdue", n.ID(), "host %s is overdue and %s",
+			n.Name(), activity).
+			With(n.Recovery(), remedy.RunFor(model.RequestCancelTurn, n.Name()).To("end its turn anyway")))
 	}
 }
 

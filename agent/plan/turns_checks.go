@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -26,64 +27,70 @@ func TurnOutage(r model.Report, id model.NodeID) string {
 // obstacle returns why the turn cannot be prepared or granted now, or nil.
 func (t turn) obstacle() *model.Wait {
 	c, n := t.c, t.n
-	blocked := func(code, why string) *model.Wait {
-		return wait(code, n.ID(), "the turn of host %s is waiting: %s", n.Name(), why)
+	blocked := func(gate upgrade.Gate) *model.Wait {
+		return gate.Prefixed("the turn of host %s is waiting: ", n.Name()).Wait(n.ID())
 	}
 	if op := operation.Conflict(health.Operations(c), operation.TakeDown); op != nil {
-		return blocked("turn", op.Explain(&c.State))
+		return blocked(explained("turn", op.Explain(&c.State)))
 	}
-	if why := t.whyClusterIsBusy(); why != "" {
-		return blocked("turn", why)
+	if gate := t.whyClusterIsBusy(); !gate.Open() {
+		return blocked(gate)
 	}
 	if t.Force {
 		return nil
 	}
 	if gate := hostTaskGate(c); t.Task != "" && !t.Begun() && !gate.Open() {
-		return blocked(gate.Code, gate.Reason)
+		return blocked(gate)
 	}
 	// Consent covers an outage, but not a restart with a library that would corrupt the indexes.
 	differs := func(o upgrade.Node) bool { return o.Incompatible != "" && c.ServiceOn(o).LastKnown().Damaged == "" }
 	if o := firstNode(c.Nodes, differs); o != nil && t.staysPrimary() && !t.Begun() {
-		return blocked("turn", "the same update could corrupt the indexes of the primary, because on "+o.Name()+", "+
-			o.Incompatible+"; switch over and rebuild them, as postgresql/new-operating-system.md in the manual describes")
+		return blocked(upgrade.Closed("turn", "the same update could corrupt the indexes of the primary, because on %s, %s",
+			o.Name(), o.Incompatible).
+			With(remedy.Other("switch over and rebuild them, as postgresql/new-operating-system.md in the manual describes")))
 	}
 	if outage := t.outage(); outage != "" && !c.State.ConsentsTo(t.Turn) {
-		return blocked("turn-consent", outage+"; to accept the outage, run `ferryman hosts continue --accept-outage "+n.Name()+"`")
+		accept := remedy.Send(model.Request{Kind: model.RequestContinueHosts, Node: n.Name(), Turn: model.TurnRequest{AcceptOutage: true}})
+		gate := upgrade.Closed("turn-consent", "%s", outage).With(accept.To("accept the outage"))
+		if n.Primary {
+			gate = gate.With(switchOverAnyway(c))
+		}
+		return blocked(gate)
 	}
 	if gate := t.checkBudget(); !gate.Open() {
-		return blocked(gate.Code, gate.Reason)
+		return blocked(gate)
 	}
 	return nil
 }
 
-// whyClusterIsBusy returns the work that even a forced turn must wait for, or "".
-func (t turn) whyClusterIsBusy() string {
+// whyClusterIsBusy returns the work that even a forced turn must wait for.
+func (t turn) whyClusterIsBusy() upgrade.Gate {
 	c, n, s := t.c, t.n, &t.c.State
 	_, requested := s.NodeRequests[n.ID()]
 	taken := firstNode(c.Nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && upgrade.Taken(*s)[o.ID()] })
 	switch {
 	case !n.View.Reachable || n.Member.Want != model.WantActive:
-		return n.Down + n.Remedy()
+		return upgrade.Closed("turn", "%s", n.Down).With(n.Recovery())
 	case !n.View.CaughtUp || n.Suffrage == "":
-		return "its agent has not caught up with the Raft log"
+		return upgrade.Closed("turn", "its agent has not caught up with the Raft log")
 	case s.WantsStop():
-		return "the desired state stops the cluster; publish one without `stopped: true`"
+		return upgrade.Closed("turn", "the desired state stops the cluster").With(remedy.Start())
 	case len(c.Updates()) > 0, !t.Force && !t.Begun() && (s.Rollout.Open() || s.Stale()) && s.Rollout != nil:
-		return operation.ExplainRollout(s)
+		return explained("turn", operation.ExplainRollout(s))
 	case taken != nil && !t.Force:
-		return "Ferryman is stopping a service on " + taken.Name()
+		return upgrade.Closed("turn", "Ferryman is stopping a service on %s", taken.Name())
 	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() && st.Op.InBackupLane() }) && !t.Force:
-		return "a backup operation is running on its node"
+		return upgrade.Closed("turn", "a backup operation is running on its node")
 	case requested:
-		return "a restart or reinit of its node is pending"
+		return upgrade.Closed("turn", "a restart or reinit of its node is pending")
 	case s.Major.In(model.MajorChecking):
-		return "a major upgrade is about to be undone"
+		return upgrade.Closed("turn", "a major upgrade is about to be undone")
 	case c.IsClaimed(n.ID(), operation.Database) && !c.IsClaimed(n.ID(), operation.Service):
-		return operation.OnNode(s, n.ID(), operation.Database).Explain(s, n.ID())
+		return explained("turn", operation.OnNode(s, n.ID(), operation.Database).Explain(s, n.ID()))
 	case c.SinglePrimary && s.Primary.Epoch == 0 && s.Standby == nil, c.HasRoles() && s.Topology == nil:
-		return "the database has not been created yet"
+		return upgrade.Closed("turn", "the database has not been created yet")
 	}
-	return ""
+	return upgrade.Gate{}
 }
 
 // outage returns what the cluster cannot avoid while the node is down, or "".
@@ -99,11 +106,8 @@ func (t turn) outage() string {
 	case n.Primary && !successor.CanSwitchOver(c, n, primary.Selected):
 		return "no replica can take over from the primary " + n.Name() + ", so writes stop while it is down"
 	case n.Primary && upgrade.RestartsInPlace(c.Policy, primary):
-		why := "a switchover would lose " + strings.Join(primary.LastKnown().Unreplicated, ", ")
-		if to, _, ok := successor.Best(c, primary.Selected); ok {
-			why += " (`ferryman switchover " + to.Name() + "` accepts that)"
-		}
-		return why + ", and without one, writes stop while " + n.Name() + " is down"
+		return "a switchover would lose " + strings.Join(primary.LastKnown().Unreplicated, ", ") +
+			", and without one, writes stop while " + n.Name() + " is down"
 	case left < need:
 		return fmt.Sprintf("commits block while %s is down (synchronous replicas: %d left, %d required)", n.Name(), left, need)
 	case alone:
@@ -157,10 +161,10 @@ func (t turn) checkBudget() upgrade.Gate {
 	if o := firstNode(c.Staying, func(o upgrade.Node) bool {
 		return o.ID() != n.ID() && (o.Member.Want == model.WantMaintenance || consent && o.Down != "")
 	}); o != nil {
-		return upgrade.Closed("budget", "%s is unavailable: %s%s", o.Name(), o.Down, o.Remedy())
+		return upgrade.Closed("budget", "%s is unavailable: %s", o.Name(), o.Down).With(o.Recovery())
 	}
 	if gate := upgrade.Quorum(c.Nodes, n.ID()); !gate.Open() && !consent && c.View.Voters() > 2 {
-		return upgrade.Closed(gate.Code, "%s; bring the other voters back", gate.Reason)
+		return gate.With(bringVotersBack)
 	}
 	budget, action := disruption.New(c), disruption.Action{Kind: disruption.Host, Node: n.ID(), Purpose: disruption.Request}
 	if consent {
@@ -175,14 +179,17 @@ func (t turn) checkBudget() upgrade.Gate {
 	// An in-place turn's command may have stopped the primary, which then reports nothing to lose.
 	switchesOver := n.Primary && !t.staysPrimary() && !t.InPlace
 	if _, why, ok := successor.BestLossless(c, c.PrimaryService().Selected); switchesOver && !ok {
-		return upgrade.Closed("switchover-candidate", "no replica is ready to take over from the primary: %s; repair a replica", why)
+		return upgrade.Closed("switchover-candidate", "no replica is ready to take over from the primary: %s", why).
+			With(findReplica, switchOverAnyway(c))
 	}
 	if switchesOver && !c.PrimaryService().LastKnown().Writable {
-		return upgrade.Closed("switchover-candidate", "the primary accepts no writes, so it cannot switch over; repair it")
+		return upgrade.Closed("switchover-candidate", "the primary accepts no writes, so it cannot switch over").
+			With(remedy.Repair(n.Name(), "repair it"))
 	}
 	if other, gate := upgrade.Settled(c.Policy, c.Serving, n, c.Now); !gate.Open() && !c.HasRoles() && t.Phase == model.TurnWaiting {
 		o, _ := c.Node(other)
-		return upgrade.Closed(gate.Code, "%s has not been healthy for %s%s%s", o.Name(), c.Policy.MinHealthy, upgrade.Detail(o.Down), o.Remedy())
+		return upgrade.Closed(gate.Code, "%s has not been healthy for %s%s", o.Name(), c.Policy.MinHealthy, upgrade.Detail(o.Down)).
+			With(o.Recovery())
 	}
 	return upgrade.Gate{}
 }

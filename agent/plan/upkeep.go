@@ -36,8 +36,8 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 
 func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus, task model.Upkeep) {
 	task.Service = svc.Slot
-	report := func(code, state string) {
-		p.wait(code, n.ID(), "upkeep on %s (%s, because %s) %s", n.Name(), task.Action, task.Reason, state)
+	report := func(code, state string, remedies ...model.Remedy) {
+		p.add(wait(code, n.ID(), "upkeep on %s (%s, because %s) %s", n.Name(), task.Action, task.Reason, state).With(remedies...))
 	}
 	// A task that is still reported after a successful step backs off as after a failure.
 	earlier := c.Steps.UpkeepAttempts(n.ID(), task, c.Now.Add(-upkeepWindow))
@@ -53,15 +53,15 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 	}
 	deadline := shortDeadline
 	if task.Stops {
-		if why := whyNotStopForUpkeep(c, n, svc); why != "" {
-			report("blocked", "is waiting: "+why)
+		if why, fix := whyNotStopForUpkeep(c, n, svc); why != "" {
+			report("blocked", "is waiting: "+why, fix)
 			return
 		}
 		stops := c.Steps.UpkeepAttempts(n.ID(), task, time.Time{})
 		placed, _ := c.PlacedAt(n.ID(), svc.Slot) // an arbitrator is restarted so that it can do its job
 		if delay := costlyBackoff(c, stops); delay > 0 && c.Unit(n, svc.Slot).Down == "" && !placed.Traits.Arbitrates {
-			report("backoff", "will be retried in "+delay.String()+", because repeated restarts have not helped; "+
-				"fix the cause, then run `ferryman restart "+n.Name()+"`")
+			report("backoff", "will be retried in "+delay.String()+", because repeated restarts have not helped",
+				fixThen(model.RequestRestartNode, n.Name()))
 			return
 		}
 		deadline = minuteDeadline
@@ -71,14 +71,14 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 }
 
 // whyNotStopForUpkeep returns why a server must keep running, or "".
-func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) string {
+func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) (why string, fix model.Remedy) {
 	switch {
 	case n.Primary && svc.Slot == c.State.Primary.Slot:
-		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
+		return "database maintenance tasks are not allowed to stop the primary", switchOver(c)
 	case svc.Traits.Primaries == 1 && !health.PrimaryHealthy(c):
-		return "the primary is not healthy"
+		return "the primary is not healthy", fix
 	case n.Member.Want != model.WantActive:
-		return "the agent would not start the database server again before the node's maintenance has ended"
+		return "the agent would not start the database server again before the node's maintenance has ended", fix
 	}
-	return ""
+	return "", fix
 }

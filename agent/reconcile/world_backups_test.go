@@ -362,46 +362,36 @@ func (w *world) healBackups() {
 	}
 }
 
-// rescueRestore simulates an operator who follows the manual after a node fails during a restore.
-func (w *world) rescueRestore() {
+// needsRestore reports whether no node has the cluster's data.
+func (w *world) needsRestore() bool {
 	r, primary := w.state.Restore, w.byID(w.state.Primary.Node)
-	if r == nil || primary == nil {
-		return
-	}
-	asked := slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
-		return x.Rule == model.RuleRestore && strings.Contains(x.Reason, "--primary-is-dead")
-	})
-	emptied := !primary.db.initialised && slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
-		return strings.Contains(x.Reason, "has lost the restored data")
-	})
-	pinned := w.byID(r.Pinned)
-	switch {
-	case asked && primary.gone:
-		w.ask(model.Request{Kind: model.RequestFailover, By: "an operator", Dead: true})
-	case r.In(model.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
-		w.ask(model.Request{Kind: model.RequestCancelRestore, By: "an operator"})
-	case emptied, w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()):
-		second := len(w.first.stored) == 0
-		stored := w.repository(second).stored
-		sound := slices.IndexFunc(stored, func(b storedBackup) bool { return !b.damaged })
-		if sound < 0 {
-			sound, stored[0].damaged = 0, false
-		}
-		w.ask(model.Request{
-			Kind: model.RequestRestore, By: "an operator", Second: second, Restore: model.RestoreTarget{Backup: stored[sound].ID},
-		})
-	}
+	return r != nil && primary != nil && (r.Committed() && r.Open() && !primary.db.initialised ||
+		w.state.IsSuperseded(primary.id) && !r.Open() || primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()))
 }
 
-// moveAbandonedBootstrapAway removes n's database if a pause has interrupted a bootstrap from a
-// backup. Ferryman leaves this to the operator, who may have written to the database during the
-// pause.
-func (w *world) moveAbandonedBootstrapAway(n *simNode) {
-	if r := w.state.Restore; r != nil && r.Bootstrap && strings.Contains(r.Reason, "paused") && len(n.running) == 0 {
-		n.stopDB()
-		n.db.initialised, n.db.log, n.db.history, n.db.past = false, nil, "", nil
-		n.save()
+// chooseBackup makes r restore a sound backup.
+func (w *world) chooseBackup(r *model.Request) {
+	r.Second = len(w.first.stored) == 0
+	stored := w.repository(r.Second).stored
+	sound := slices.IndexFunc(stored, func(b storedBackup) bool { return !b.damaged })
+	if sound < 0 {
+		sound, stored[0].damaged = 0, false
 	}
+	r.Node, r.Restore.Backup = "", stored[sound].ID
+}
+
+// abandonedBootstrap reports whether a pause has interrupted a bootstrap from a backup, whose data
+// remain on a node. Ferryman leaves them to the operator, who may have written to them meanwhile.
+func (w *world) abandonedBootstrap(node string) bool {
+	m, _ := w.state.Member(node)
+	r := w.state.Restore
+	return r != nil && r.Bootstrap && strings.Contains(r.Reason, "paused") && len(w.byID(m.ID).running) == 0
+}
+
+func (w *world) discardData(n *simNode) {
+	n.stopDB()
+	n.db.initialised, n.db.log, n.db.history, n.db.past = false, nil, "", nil
+	n.save()
 }
 
 // backupsUnsettled returns what is missing from the backups of a cluster without faults, or "".

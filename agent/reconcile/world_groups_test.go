@@ -341,14 +341,6 @@ func (w *world) effectOn(n *simNode, st model.Step) (res model.Result, fail stri
 // joins leaves a gap of which Ferryman knows nothing. The operator removes a redundant node, so
 // that its replacement fills the gap.
 func (w *world) fixLayout() {
-	// While a broken release keeps the first tier down, Ferryman cannot learn the groups, so the
-	// operator removes the destroyed node by hand.
-	for _, x := range w.decision.Waits {
-		if n := w.byID(x.Node); x.Code == "swap" && n != nil && n.gone && w.crashesRepeatedly() {
-			w.ask(model.Request{Kind: model.RequestLeave, Node: n.name, By: "an operator"})
-			return
-		}
-	}
 	hosts, known := make([][]*simNode, len(w.places)), make([]bool, len(w.places))
 	for _, n := range w.nodes {
 		if w.state.Members[n.id].Want == model.WantLeaving {
@@ -364,9 +356,4 @@ func (w *world) fixLayout() {
 	if duplicated >= 0 && slices.Contains(known, false) && len(w.hosts) == 0 {
 		w.ask(model.Request{Kind: model.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
 	}
-}
-
-// crashesRepeatedly reports whether the planner is delaying the restart of a crashing service.
-func (w *world) crashesRepeatedly() bool {
-	return slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool { return x.Code == "flapping" })
 }

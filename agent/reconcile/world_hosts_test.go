@@ -173,19 +173,6 @@ func (w *world) checkHostWork(before model.State) {
 	}
 }
 
-// answerHostWait does what a wait about hosts asks of the operator, and reports whether it did.
-func (w *world) answerHostWait(x model.Wait) bool {
-	switch {
-	case x.Code == "turn-consent":
-		return w.request(model.Request{Kind: model.RequestContinueHosts, Node: string(x.Node), Turn: model.TurnRequest{AcceptOutage: true}})
-	case x.Code == "hosts-halted":
-		return w.request(model.Request{Kind: model.RequestContinueHosts})
-	case x.Code == "turn-overdue":
-		return w.request(model.Request{Kind: model.RequestCancelTurn, Node: string(x.Node)})
-	}
-	return false
-}
-
 func (w *world) hostsUnsettled() string {
 	switch s := &w.state; {
 	case len(s.Turns) > 0 || s.Pass.Open() || s.HostsHalt != nil:

@@ -430,25 +430,6 @@ func (w *world) healMajors() {
 	}
 }
 
-// answerMajorWait does what a wait of a major upgrade asks for, and reports whether it did.
-func (w *world) answerMajorWait(x model.Wait) bool {
-	switch m := w.state.Major; {
-	case x.Code == "major-approval":
-		return w.request(model.Request{Kind: model.RequestContinue})
-	case (x.Code == "major-undo" || x.Code == "preflight") && w.line < w.clusterMajor(),
-		x.Code == "major-upgrade" && !m.BlocksWrites() && w.runsBadVersion() && w.line != w.clusterMajor():
-		w.publishMajor(w.clusterMajor(), "2")
-		return true
-	case x.Code == "reserve" && w.undoesOnce:
-		consent := strings.Contains(x.Reason, "--accept-data-loss")
-		w.undoesOnce = !w.request(model.Request{Kind: model.RequestUndoMajor, AcceptLoss: consent})
-		return true
-	case x.Code == "reserve" && strings.Contains(x.Reason, "release-reserve"):
-		return w.request(model.Request{Kind: model.RequestReleaseReserve})
-	}
-	return false
-}
-
 // majorUnsettled describes the unfinished work of a major upgrade, or returns "".
 func (w *world) majorUnsettled() string {
 	if m := w.state.Major; m.Open() || m != nil && len(m.Nodes) > 0 {

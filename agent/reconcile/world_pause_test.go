@@ -31,9 +31,14 @@ func (w *world) switchOverByHand(n *simNode) {
 	w.promotedByHand = n
 }
 
-// resumeManagement is `ferryman resume`, which needs an answer from every host that still exists.
+// mayResume reports whether `ferryman resume` gets an answer from every host that still exists.
+func (w *world) mayResume() bool {
+	return w.state.Unmanaged != nil && !w.proposing && !slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && !n.up() })
+}
+
+// resumeManagement is `ferryman resume`.
 func (w *world) resumeManagement() {
-	if w.state.Unmanaged == nil || w.proposing || slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && !n.up() }) {
+	if !w.mayResume() {
 		return
 	}
 	r := model.Request{Kind: model.RequestManage}

@@ -3,7 +3,6 @@ package reconcile_test
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"ferryman/model"
@@ -138,42 +137,9 @@ func (w *world) healRoles() {
 	}
 }
 
-// fixHosts simulates an operator who follows the planner's advice when the hosts offer the wrong
-// roles: the operator adds a host, or removes an unused one so that another is created. The
-// operator also reinitializes a service that automatic repair has given up on.
-func (w *world) fixHosts() {
-	for _, x := range w.decision.Waits {
-		if x.Code == "only-service" && w.doc.Database.Roles[tierManagement].Count == 1 {
-			w.editRole(tierManagement, func(r *model.RoleSpec) { r.Count++ })
-			w.publish()
-		}
-		if x.Code == "repair-exhausted" && strings.Contains(x.Reason, "`ferryman reinit ") && len(w.state.NodeRequests) == 0 {
-			w.request(model.Request{Kind: model.RequestReinit, Node: w.byID(x.Node).name})
-		}
-		if x.Code == "redistribution" && !w.state.Rollout.Open() {
-			w.counts["redistributions resumed"]++
-			w.request(model.Request{Kind: model.RequestRestart})
-		}
-		if x.Code == "colocation" && w.state.Topology != nil && !w.doc.Database.Roles[tierManagement].AllowColocation {
-			w.editRole(tierManagement, func(r *model.RoleSpec) { r.AllowColocation = true })
-			w.publish()
-		}
-	}
-	stuck := slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
-		return x.Code == "colocation" || x.Code == "shrink" || x.Code == "missing-service"
-	})
-	if !stuck || len(w.hosts) > 0 || w.rng.IntN(60) > 0 {
-		return
-	}
-	w.dedicated, w.promised = false, nil
-	w.doc.Nodes = len(w.state.Members)
-	for _, x := range w.decision.Waits {
-		if x.Code != "shrink" {
-			w.doc.Nodes = len(w.state.Members) + 1
-		}
-	}
-	w.counts["host counts corrected"]++
-	w.log("an operator sets nodes to %d", w.doc.Nodes)
+// setHostCount corrects the number of hosts, because those that were created offer the wrong roles.
+func (w *world) setHostCount(count int) {
+	w.dedicated, w.promised, w.doc.Nodes = false, nil, count
 	w.publish()
 }
 

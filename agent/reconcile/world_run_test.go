@@ -69,7 +69,7 @@ func seedOf(i int) uint64 {
 var (
 	triedByAll = []string{"hosts killed", "agents killed", "databases killed", "cuts", "leaders deposed", "documents", "requests", "failed steps",
 		"lost hosts", "crashing releases", "reverts", "hosts destroyed", "pauses ended", "requests to restart a node",
-		"reports before an observation"}
+		"reports before an observation", "remedies checked", "remedies followed"}
 	triedWithPrimary = []string{"lagging replicas", "switchovers", "switchovers by hand", "scheduled switchovers",
 		"requests to reinit a node", "upkeep steps", "upkeep-stop steps",
 		"successors asked beforehand", "switchovers in one commit", "questions withdrawn", "records lost",

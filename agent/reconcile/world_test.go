@@ -83,6 +83,7 @@ func newWorld(seed uint64) *world {
 		byStep: map[uint64]time.Time{}, bad: map[string]string{}, counts: map[string]int{}, faults: true,
 		decidedAt: map[uint64]time.Time{}}
 	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[model.Part]int{}
+	w.offers = map[offerKey]*offer{}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
 	w.hasMajors = seedHasMajors(seed)
 	w.inPlace = w.kind == kindStops && seed%7 == 0
@@ -355,6 +356,7 @@ func (w *world) decide() {
 	}
 	w.trace()
 	w.checkFailoverStart(d, outcomes)
+	w.checkRemedies()
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
 		w.violated("why", "the plan does nothing and does not say why")
 	}

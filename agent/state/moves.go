@@ -59,6 +59,7 @@ func applyMove(tx *txn.Tx, t model.Transition) error {
 	case model.MoveWant:
 		return members.SetWant(tx, t)
 	case model.MoveForget:
+		hosts.ForgetHalt(tx, t.Node)
 		return members.Forget(tx, t.Node)
 	case model.MoveRetireHost:
 		return members.RetireHost(tx, t)

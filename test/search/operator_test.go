@@ -3,7 +3,6 @@ package search
 import (
 	"cmp"
 	"errors"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,14 +32,12 @@ var errNotModeled = errors.New("the command is not modeled")
 
 // parseCommand returns the request for a command line. Its kind is empty if it is not modeled.
 func (c *cluster) parseCommand(line string) model.Request {
-	r := model.Request{By: operator}
+	var r model.Request
 	var words []string
 	for word := range strings.FieldsSeq(line) {
 		switch {
-		case number(model.NodeID(word)) > 0:
+		case number(model.NodeID(word)) > 0 || word == model.AnyNode:
 			r.Node = word
-		case word == "NODE":
-			r.Node = string(names[c.bestReplica()])
 		case strings.HasPrefix(word, "db/"):
 			r.Release = word
 		case word == "--primary-is-dead":
@@ -71,13 +68,18 @@ func (c *cluster) bestReplica() int {
 	return best.node
 }
 
-// runCommand does what the command line and the leader do with a command. After an error, c
-// must be discarded.
-func (c *cluster) runCommand(line string) error {
+// runCommand runs a command of a scenario.
+func (c *cluster) runCommand(line string) error { return c.send(c.parseCommand(line)) }
+
+// send does what the command line and the leader do with a request. After an error, c must be
+// discarded.
+func (c *cluster) send(r model.Request) error {
 	if c.view.Self == "" {
 		return errUnreachable
 	}
-	r := c.parseCommand(line)
+	if r.By = operator; r.Node == model.AnyNode {
+		r.Node = string(names[c.bestReplica()])
+	}
 	switch r.Kind {
 	case "":
 		return errNotModeled
@@ -130,13 +132,6 @@ func (c *cluster) runCommand(line string) error {
 	return c.commit(state.Command{Request: &r})
 }
 
-var (
-	namesCommand      = regexp.MustCompile("`ferryman ([^`]+)`")
-	namesDesiredState = regexp.MustCompile(`(?i)\bpublish|(change|correct|fix) the desired state`)
-	namesLostHost     = regexp.MustCompile(`unreachable|bring .* back`)
-	namesRepair       = regexp.MustCompile(`[;,] (or )?(add|bring|repair|fix|start|set) `)
-)
-
 // standingWaits are the codes of the waits that can last until an operator acts. Every other wait
 // ends at a deadline, or refers to an operation that reports its own wait.
 var standingWaits = []string{
@@ -148,68 +143,73 @@ var standingWaits = []string{
 // checkAdvice checks that each standing wait says how to end it.
 func (c *cluster) checkAdvice() {
 	for _, w := range c.waits {
-		advises := namesCommand.MatchString(w.Reason) || namesDesiredState.MatchString(w.Reason) ||
-			namesRepair.MatchString(w.Reason)
-		if slices.Contains(standingWaits, w.Code) && !advises {
+		if slices.Contains(standingWaits, w.Code) && w.Remedy == (model.Remedy{}) {
 			c.fail("wait "+w.Code+" names no remedy", "%s", w.Reason)
 		}
 	}
 }
 
-// remedies returns the operator actions that the planner's wait messages recommend. It fails the
-// search if a recommended command is refused both on its own and after the commands that precede it
-// in the same message.
+// remedies returns the alternatives that the planner's waits offer, as far as they are modeled. It
+// fails the search if a request is refused after the actions that precede it.
 func (c *cluster) remedies() (remedies []event) {
-	add := func(e event) {
-		if !slices.ContainsFunc(remedies, func(o event) bool { return o.name == e.name }) {
-			remedies = append(remedies, e)
-		}
-	}
-	for _, n := range nodes {
-		if c.namesRepair(n) {
-			add(event{name: "repair " + string(names[n]), apply: func(c *cluster) bool { return c.repair(n) }})
-		}
+	if c.view.Self == "" { // there are no waits, but every command reports the unreachable nodes
+		return []event{{name: "repair the hosts", apply: func(c *cluster) bool { return c.repairAll(func(int) bool { return true }) }}}
 	}
 	for _, w := range c.waits {
-		if strings.Contains(w.Reason, "without `stopped: true`") {
-			add(starts[0])
-		} else if namesDesiredState.MatchString(w.Reason) {
-			add(desired(c.fixedVersion(), ""))
-		}
-		var lines []string
-		for _, match := range namesCommand.FindAllStringSubmatch(w.Reason, -1) {
-			line, trial := match[1], *c
-			err := trial.runCommand(line)
-			if errors.Is(err, errNotModeled) {
-				continue
-			}
-			lines = append(lines, line)
-			if err == nil {
-				add(commands(line)[0])
-			} else if all := inSequence(lines); c.inject(all) != nil {
-				add(all)
-			} else {
-				c.fail("wait "+w.Code+" names a command that is refused", "`ferryman %s`: %v", line, err)
+		for _, option := range w.Remedy.Options() {
+			name, trial := strings.TrimPrefix(model.NewRemedy(option...).String(), "; "), *c
+			switch err := trial.takeAll(option); {
+			case errors.Is(err, errNotModeled):
+			case err != nil:
+				c.fail("wait "+w.Code+" names a command that is refused", "%s: %v", name, err)
+			case !slices.ContainsFunc(remedies, func(e event) bool { return e.name == name }):
+				remedies = append(remedies, event{name: name, apply: func(c *cluster) bool { return c.takeAll(option) == nil }})
 			}
 		}
 	}
 	return remedies
 }
 
-func inSequence(lines []string) event {
-	return event{name: "ferryman " + strings.Join(lines, ", then "), apply: func(c *cluster) bool {
-		return !slices.ContainsFunc(lines, func(line string) bool { return c.runCommand(line) != nil })
-	}}
+// takeAll takes actions in order. It returns errNotModeled if none of them has an effect.
+func (c *cluster) takeAll(actions []model.Action) error {
+	result := errNotModeled
+	for _, a := range actions {
+		changed := false
+		switch a.Kind {
+		case model.ActionRequest:
+			if err := c.send(a.Request); err != nil {
+				return err
+			}
+			changed = true
+		case model.ActionBringBack, model.ActionRepair:
+			changed = c.repairAll(func(n int) bool {
+				return (a.Kind == model.ActionRepair || c.hosts[n].agentDown) && (a.Node == string(names[n]) || a.Node == "" && c.isNamed(n))
+			})
+		case model.ActionPublish:
+			changed = a.Key == "stopped" && starts[0].apply(c) ||
+				(a.Key == "" || a.Key == "database.version") && desired(c.fixedVersion(), "").apply(c)
+		case model.ActionWait:
+			return errNotModeled // the search has waited already
+		}
+		if changed {
+			result = nil
+		}
+	}
+	return result
 }
 
-// namesRepair reports whether a wait names node n and what is wrong with it. Without a quorum there
-// are no waits, and every command reports the unreachable nodes.
-func (c *cluster) namesRepair(n int) bool {
-	h := &c.hosts[n]
-	return h.agentDown && c.view.Self == "" || slices.ContainsFunc(c.waits, func(w model.Wait) bool {
-		return strings.Contains(w.Reason, string(names[n])) && (h.agentDown && namesLostHost.MatchString(w.Reason) ||
-			h.failing != "" && strings.Contains(w.Reason, errBrokenHost.Error()))
-	})
+// repairAll repairs the hosts that match, and reports whether any was broken.
+func (c *cluster) repairAll(match func(n int) bool) (repaired bool) {
+	for _, n := range nodes {
+		repaired = match(n) && c.repair(n) || repaired
+	}
+	return repaired
+}
+
+// isNamed reports whether an operator can tell from the waits that node n needs attention, if a
+// remedy does not say which node it concerns.
+func (c *cluster) isNamed(n int) bool {
+	return slices.ContainsFunc(c.waits, func(w model.Wait) bool { return strings.Contains(w.Reason, string(names[n])) })
 }
 
 // fixedVersion returns a working version that can read the data of every server.

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ferryman/agent/state"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -13,8 +14,8 @@ import (
 // stalled cluster detects its bug.
 func TestSearchFindsPlantedBugs(t *testing.T) {
 	doNothing := func(_ *cluster, cmd *state.Command) { cmd.Moves, cmd.Steps = nil, nil }
-	advise := func(text string) func(*cluster, *state.Command) {
-		return func(c *cluster, _ *state.Command) { c.waits = []model.Wait{{Code: "frozen", Reason: text}} }
+	advise := func(r model.Remedy) func(*cluster, *state.Command) {
+		return func(c *cluster, _ *state.Command) { c.waits = []model.Wait{{Code: "frozen", Remedy: r}} }
 	}
 	waitFor := func(code string) func(*cluster, *state.Command) {
 		return func(c *cluster, _ *state.Command) {
@@ -28,11 +29,11 @@ func TestSearchFindsPlantedBugs(t *testing.T) {
 	}{
 		{"an operator is needed without cause", doNothing, publish("2")},
 		{"an outage does not escalate", doNothing, hostFailures},
-		{"no wait names a remedy", advise("see `ferryman status`"), commands("freeze")},
-		{"names a command that is refused", advise("run `ferryman rollout resume`"), commands("freeze")},
+		{"no wait names a remedy", advise(remedy.Other("see `ferryman status`")), commands("freeze")},
+		{"names a command that is refused", advise(remedy.Run(model.RequestResume)), commands("freeze")},
 		{"wait budget names no remedy", waitFor("budget"), commands("freeze")},
 		{"plan shows an action that is refused", waitFor("refused"), commands("freeze")},
-		{"the named remedies do not help", advise("run `ferryman rollout pause`"), commands("freeze")},
+		{"the named remedies do not help", advise(remedy.Run(model.RequestPause)), commands("freeze")},
 	} {
 		requireFailure(t, tt.want, setup{bug: tt.bug}, tt.events)
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 )
 
@@ -57,6 +58,8 @@ type Verdict struct {
 	Lag uint64
 	// Reason says why Node is not promoted. It is empty if there is no candidate at all.
 	Reason string
+	// Remedy has the failovers between which an operator must choose, if the verdict can name them.
+	Remedy model.Remedy
 }
 
 // Decide promotes the best of the eligible candidates that are known to have enough data. If there
@@ -137,8 +140,9 @@ func (e Evidence) judge(c Node, p Policy) Verdict {
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: rival.ID, Reason: rival.Name + " is ahead of " + c.Name}
 	case source.ID != "" && p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: source.ID, Reason: fmt.Sprintf(
-			"%s cannot fetch the last writes from %s, and %s; `ferryman failover %[2]s` keeps them, and "+
-				"`ferryman failover %[1]s` gives them up", c.Name, source.Name, cmp.Or(source.Ineligible, "that node is excluded"))}
+			"%s cannot fetch the last writes from %s, and %s", c.Name, source.Name, cmp.Or(source.Ineligible, "that node is excluded")),
+			Remedy: remedy.RunFor(model.RequestFailover, source.Name).To("keep them").
+				Or(remedy.RunFor(model.RequestFailover, c.Name).To("give them up"))}
 	case !proven && !p.Consent:
 		return Verdict{Outcome: NeedsConsent, Node: c.ID, Reason: cmp.Or(doubt, fmt.Sprintf(
 			"other replicas may have acknowledged writes that %s lacks (positions reported: %d, required: %d)",

@@ -143,6 +143,6 @@ func Admit(s *model.State, now time.Time, a Action) error {
 		return fmt.Errorf("%w: a %s is in progress; retry when it has finished, or has stalled for %s",
 			model.ErrRefused, op.Name, timeout)
 	default:
-		return fmt.Errorf("%w: %s", model.ErrRefused, op.Explain(s))
+		return fmt.Errorf("%w: %s", model.ErrRefused, op.Explain(s).Reason)
 	}
 }

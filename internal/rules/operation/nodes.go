@@ -18,14 +18,14 @@ type NodeOperation struct {
 	// Code is the code of the waits that the operation causes.
 	Code string
 	// Explain says what is in progress on the node and what ends it.
-	Explain func(*model.State, model.NodeID) string
+	Explain func(*model.State, model.NodeID) model.Wait
 	owner   model.Rule // its own steps are exempt
 	claims  func(*model.State, model.NodeID) NodeClaim
 }
 
 var nodeTable = []NodeOperation{
 	{"major-upgrade", explainMajorOn, model.RuleMajor, majorClaims},
-	{"turn", func(s *model.State, _ model.NodeID) string { return ExplainTurn(s) }, model.RuleHosts, turnClaims},
+	{"turn", func(s *model.State, _ model.NodeID) model.Wait { return ExplainTurn(s) }, model.RuleHosts, turnClaims},
 }
 
 func majorClaims(s *model.State, id model.NodeID) (claims NodeClaim) {
@@ -83,9 +83,9 @@ func ExcludesStep(s *model.State, st model.Step) *NodeOperation {
 	return onNodeFor(s, st.Node, needs, st.Rule)
 }
 
-func explainMajorOn(s *model.State, id model.NodeID) string {
+func explainMajorOn(s *model.State, id model.NodeID) model.Wait {
 	if s.Major.IsReserve(id) {
 		return ExplainReserve(s)
 	}
-	return "a major upgrade has yet to deal with the data on " + s.NodeName(id) + seeStatus
+	return explain("a major upgrade has yet to deal with the data on " + s.NodeName(id) + seeStatus)
 }

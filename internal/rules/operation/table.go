@@ -67,7 +67,7 @@ const (
 type Operation struct {
 	Name string
 	// Explain says what is in progress and what ends it. Any command that it names is accepted.
-	Explain func(*model.State) string
+	Explain func(*model.State) model.Wait
 	phases  []phase
 	// finishers are the rules that a freeze lets run while the operation claims PrimaryRole.
 	finishers []model.Rule

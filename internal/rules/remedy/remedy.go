@@ -53,6 +53,11 @@ func Set(key, value, text string) model.Remedy {
 	return model.NewRemedy(model.Action{Kind: model.ActionPublish, Key: key, Value: value, Text: text})
 }
 
+// Start returns the remedy of starting a stopped cluster, or of withdrawing its stop.
+func Start() model.Remedy {
+	return Set("stopped", "false", "publish a desired state without `stopped: true`")
+}
+
 // Manual returns the remedy of an action outside Ferryman, which text describes. The node is empty
 // if the action concerns none, or several.
 func Manual(kind model.ActionKind, node, text string) model.Remedy {
@@ -72,6 +77,11 @@ func FixCause(node string) model.Remedy { return Repair(node, "fix the cause") }
 
 // AddNode returns the remedy of starting an agent on a new host.
 func AddNode(text string) model.Remedy { return Manual(model.ActionAddNode, "", text) }
+
+// MoreReplicas returns the remedy for commits that would lack synchronous replicas.
+func MoreReplicas() model.Remedy {
+	return Repair("", "repair a replica").Or(AddNode("add a node"), Publish("database.durability", "lower database.durability"))
+}
 
 // Wait returns the remedy of doing nothing, for a wait that may end by itself.
 func Wait(text string) model.Remedy { return Manual(model.ActionWait, "", text) }

@@ -53,12 +53,13 @@ func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) up
 		case o.Node == p.Node && host.InTurn: // the host goes down as a whole
 		case o.Role != p.Role && !keepsData(o) && host.Member.Want == model.WantLeaving: // p does not need it
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
-			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",
-				o.Problem(), p.Group, host.Remedy())
+			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s",
+				o.Problem(), p.Group).With(host.Recovery())
 		case !o.Healthy():
-			return upgrade.Closed("budget", "%s%s", o.Problem(), host.Remedy())
+			return upgrade.Closed("budget", "%s", o.Problem()).With(host.Recovery())
 		case host.Member.Want == model.WantMaintenance:
-			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
+			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart", o.Host).
+				With(host.Recovery())
 		}
 	}
 	for _, s := range b.going {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -132,6 +133,33 @@ func (c *Cluster) withoutSpares(n upgrade.Node) upgrade.Node {
 	}
 	n.View.Status.Services = services
 	return n
+}
+
+// startWithout returns how to start a database that is down and waits for a group member on the
+// unreachable node n. Each remaining member needs the operator's confirmation on its own host.
+func (c *Cluster) startWithout(n upgrade.Node) model.Remedy {
+	t := c.State.Topology
+	hasData := func(p Placed) bool { return p.Traits.Grouped && p.Runs() && t.GroupExists(p.Group) }
+	if n.View.Reachable || !c.AnyPlaced(func(p Placed) bool { return hasData(p) && p.Node == n.ID() }) ||
+		!t.Created || c.AnyPlaced(func(p Placed) bool { return hasData(p) && p.Healthy() }) {
+		return model.Remedy{}
+	}
+	var stops, starts model.Remedy
+	for _, p := range c.Placed {
+		switch command := "partial-start"; {
+		case !hasData(p):
+		case !c.AnyPlaced(func(o Placed) bool { return o.Group == p.Group && hasData(o) && o.Observed }):
+			return remedy.Other("restore a backup").If("all hosts of node group " + p.Group + " are lost")
+		case !p.Observed:
+			stops = stops.Then(remedy.Manual(model.ActionStop, p.Host, "make sure that "+p.Host+" is down"))
+		default:
+			if len(c.State.Members[p.Node].Services) > 1 {
+				command += " --slot " + p.Slot
+			}
+			starts = starts.Then(remedy.OnHost(p.Host, command))
+		}
+	}
+	return stops.Then(starts)
 }
 
 // PlacedAt returns the placement of a service.

@@ -30,7 +30,7 @@ func Accept(tx *txn.Tx, old *model.Accepted) error {
 			FinishRestore(tx, "the backups block of the desired state has changed")
 		}
 	case moved[r.Second]:
-		return txn.Refuse("%s.repository cannot change: %s", backupsKey(r.Second), operation.ExplainRestore(&tx.State))
+		return txn.Refuse("%s.repository cannot change: %s", backupsKey(r.Second), operation.ExplainRestore(&tx.State).Reason)
 	}
 	tx.CancelSteps("the backup repository has changed", func(st model.Step) bool {
 		return st.Op.InBackupLane() && moved[st.OnSecond()]

@@ -259,7 +259,7 @@ func CancelRestore(tx *txn.Tx, req model.Request) error {
 	case !r.Open():
 		return txn.Refuse("no restore is in progress")
 	case r.Bootstrap || r.Committed():
-		return txn.Refuse("%s", operation.ExplainRestore(&tx.State))
+		return txn.Refuse("%s", operation.ExplainRestore(&tx.State).Reason)
 	default:
 		FinishRestore(tx, "cancelled by "+req.By)
 	}

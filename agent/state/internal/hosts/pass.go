@@ -52,6 +52,16 @@ func AbortPass(tx *txn.Tx, r model.Request) error {
 	return nil
 }
 
+// ForgetHalt lifts the halt that a node has caused, when that node is removed and so can no longer
+// be repaired. It also ends the pass, whose work may be what broke the node.
+func ForgetHalt(tx *txn.Tx, id model.NodeID) {
+	if halt := tx.State.HostsHalt; halt != nil && halt.Node == id && tx.State.Format >= model.FormatConsents {
+		if tx.State.HostsHalt = nil; tx.State.Pass.Open() {
+			endPass(tx, halt.Reason+", and that host was removed; fix the cause, then run `ferryman hosts roll`")
+		}
+	}
+}
+
 func endPass(tx *txn.Tx, aborted string) {
 	p := tx.State.Pass
 	p.Ended, p.Aborted = tx.At, aborted

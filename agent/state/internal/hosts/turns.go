@@ -121,7 +121,7 @@ func MoveTurn(tx *txn.Tx, move model.Transition) error {
 	case !ok:
 		return txn.Refuse("%s has no turn", name)
 	case active != "" && active != move.Node:
-		return txn.Refuse("%s", operation.ExplainTurn(&tx.State))
+		return txn.Refuse("%s", operation.ExplainTurn(&tx.State).Reason)
 	case to == model.TurnGranted && t.Phase == model.TurnPreparing:
 		if err := checkGrant(tx, move.Node, t); err != nil {
 			return err

@@ -12,7 +12,7 @@ import (
 func RequireReserve(tx *txn.Tx) error {
 	switch m := tx.State.Major; {
 	case m.Undecided():
-		return txn.Refuse("%s", operation.ExplainMajor(&tx.State))
+		return txn.Refuse("%s", operation.ExplainMajor(&tx.State).Reason)
 	case m == nil || !m.IsReserve(m.Reserve):
 		return txn.Refuse("no major upgrade has a reserve; an older major version can only be restored from a backup")
 	}

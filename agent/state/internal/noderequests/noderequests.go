@@ -28,7 +28,7 @@ func Begin(tx *txn.Tx, m model.Member, r model.Request, command string) error {
 		return txn.Refuse("a %[1]s of %[2]s is pending; `ferryman %[1]s %[2]s --cancel` withdraws it",
 			pending.Command(), m.Name)
 	case updating && !mayOverride(tx, update):
-		return txn.Refuse("%s is being updated: %s", m.Name, operation.ExplainRollout(&tx.State))
+		return txn.Refuse("%s is being updated: %s", m.Name, operation.ExplainRollout(&tx.State).Reason)
 	case r.Slot != "" && !placed:
 		return txn.Refuse("no role is assigned to a service %q on %s; omit --slot, or see `ferryman status`", r.Slot, m.Name)
 	case reinit && tx.State.Primary.Epoch == 0 && (tx.State.Topology == nil || tx.State.Format < model.FormatOperations):

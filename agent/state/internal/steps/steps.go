@@ -38,7 +38,7 @@ func Open(tx *txn.Tx, st model.Step) error {
 			"of %s) is still running", change.ID, change.Op, tx.Name(change.Node))
 	}
 	if op := operation.ExcludesStep(&tx.State, st); op != nil {
-		return txn.Refuse("%s", op.Explain(&tx.State, st.Node))
+		return txn.Refuse("%s", op.Explain(&tx.State, st.Node).Reason)
 	}
 	action := operation.Step(st.Op, st.Rule)
 	action.Despite |= operation.Freeze.If(restoresPrimary(tx, st))

@@ -51,7 +51,7 @@ func (tx *Tx) CheckNotHeld(id model.NodeID) error {
 // CheckNode refuses an action that needs what an operation has claimed on the node.
 func (tx *Tx) CheckNode(id model.NodeID, needs operation.NodeClaim) error {
 	if op := operation.OnNode(&tx.State, id, needs); op != nil {
-		return Refuse("%s", op.Explain(&tx.State, id))
+		return Refuse("%s", op.Explain(&tx.State, id).Reason)
 	}
 	return nil
 }

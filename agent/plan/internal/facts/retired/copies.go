@@ -46,7 +46,7 @@ func WhyKept(c *facts.Cluster, id model.NodeID) string {
 		return ""
 	case r != nil && r.At.After(facts.Later(joined, released)) &&
 		slices.ContainsFunc(r.Without, func(f model.Former) bool { return f.Name == name }):
-		return "`ferryman recover` rebuilt the cluster without it"
+		return "an operator recovered the cluster without it"
 	case member && released.IsZero() && hasGroupRestartedWithout(c, n):
 		return "its node group was started without it"
 	case !joined.IsZero() && c.Steps.Covers(joined) && !c.Steps.HasServiceSteps(id):

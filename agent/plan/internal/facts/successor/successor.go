@@ -42,7 +42,7 @@ func BestLossless(c *facts.Cluster, target model.Target) (to upgrade.Node, why s
 	}
 	to, why, ok = Best(c, target)
 	if gate := disruption.Harmless(c, disruption.Action{Kind: disruption.Switchover, Node: to.ID()}); !gate.Open() {
-		return upgrade.Node{}, gate.Reason, false
+		return upgrade.Node{}, gate.Wait("").Cause(), false
 	}
 	return to, why, ok
 }
@@ -130,8 +130,8 @@ func whyNotRetried(c *facts.Cluster, id model.NodeID) string {
 		delay += facts.ReportGrace
 	}
 	if next := last.Outcome.Ended.Add(delay); c.Now.Before(next) {
-		return fmt.Sprintf("the last switchover was aborted (see `ferryman events`), and the next attempt is at %s; "+
-			"to try now, run `ferryman switchover`", facts.Clock(next))
+		return fmt.Sprintf("the last switchover was aborted (see `ferryman events`), and the next attempt is at %s",
+			facts.Clock(next))
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -77,28 +78,31 @@ func IsVacant(c *facts.Cluster, p facts.Placed) bool {
 		n.Member.Want == model.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
 }
 
-// WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
-func WhyIrreplaceable(c *facts.Cluster, p facts.Placed) string {
+// WhyIrreplaceable returns why a vacant placement must not move to another service, or nil.
+func WhyIrreplaceable(c *facts.Cluster, p facts.Placed) *model.Wait {
+	n, member := c.Node(p.Node)
+	stays := func(why string, remedies ...model.Remedy) *model.Wait {
+		return upgrade.Closed("replace", "%s will not be replaced: %s", p.Name(), why).With(remedies...).Wait(p.Node)
+	}
 	t := c.State.Topology
 	connected, known := c.View.Connected(t, p.ID)
 	switch {
 	case !p.Observed && connected:
-		return "the node's agent is unreachable, but its service is still connected to the database " +
-			"cluster; restart the agent on " + p.Host
+		return stays("the node's agent is unreachable, but its service is still connected to the database cluster",
+			remedy.Manual(model.ActionBringBack, p.Host, "restart the agent on "+p.Host))
 	case MayHaveOnlyCopy(c, p):
-		return "no other member of node group " + p.Group + " is up, so this member may have the only " +
-			"copy of the data; bring one of the group's hosts back"
+		return stays("no other member of node group "+p.Group+" is up, so this member may have the only copy of the data",
+			remedy.Manual(model.ActionBringBack, "", "bring one of the group's hosts back"), n.StartWithout)
 	case t.Created && HoldsData(c, p) && !p.Observed && !known:
-		return "the node's agent is unreachable, and no other database service can tell whether the " +
-			"node's service is still running"
+		return stays("the node's agent is unreachable, and no other database service can tell whether the " +
+			"node's service is still running")
 	case t.Created && !DatabaseUp(c) && !p.Pinned:
-		return "the host is not considered lost: the whole database is down, so the host may only be slow to restart"
+		return stays("the host is not considered lost: the whole database is down, so the host may only be slow to restart")
+	case member && c.IsDead(n) && c.UnreachableFor(n) < c.View.Limits.ReassignAfter.Std():
+		return stays(fmt.Sprintf("the host may only be rebooting, and has %s to return (cluster.reassign_after)",
+			c.View.Limits.ReassignAfter), remedy.Leave(p.Host).If("it is lost"))
 	}
-	if n, member := c.Node(p.Node); member && c.IsDead(n) && c.UnreachableFor(n) < c.View.Limits.ReassignAfter.Std() {
-		return fmt.Sprintf("the host may only be rebooting, and has %s to return (cluster.reassign_after); if it "+
-			"is lost, run `ferryman leave %s`", c.View.Limits.ReassignAfter, p.Host)
-	}
-	return ""
+	return nil
 }
 
 // MayOfferSpares reports whether n declares an unplaced service that has not been observed, as when
@@ -177,7 +181,8 @@ func CheckClone(c *facts.Cluster, node model.NodeID, slot string) upgrade.Gate {
 	p, _ := c.PlacedAt(node, slot)
 	if MayHaveOnlyCopy(c, p) {
 		return upgrade.Closed("group", "the files of %s are unusable, but no other member of node group %s is up "+
-			"to copy the data from; start one, or restore a backup", p.Name(), p.Group)
+			"to copy the data from", p.Name(), p.Group).
+			With(remedy.Manual(model.ActionBringBack, "", "start one"), remedy.Other("restore a backup"))
 	}
 	return upgrade.Gate{}
 }
