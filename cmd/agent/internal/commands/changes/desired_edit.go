@@ -251,17 +251,54 @@ func (e *desiredEditor) save(edited []byte, doc model.Document) error {
 		}
 		return acceptedDigest(r) == digest, nil
 	})
-	if errors.Is(err, errOvertaken) { // the file must not be offered in place of the other change
-		if e.onDisk == nil {
-			return errors.Join(err, os.Remove(e.path))
-		}
-		return errors.Join(err, edit.Save(e.path, e.onDisk))
+	if errors.Is(err, errOvertaken) || errors.Is(err, model.ErrRefused) {
+		return errors.Join(err, e.restoreFile(edited))
 	}
 	if err != nil {
 		return fmt.Errorf("file %s was saved, but the cluster has not accepted it and keeps the previous desired state: %w; see `ferryman status`", e.path, err)
 	}
 	e.published = after.State.Accepted.Document.Generation
 	return nil
+}
+
+// restoreFile takes back the text that save has written, unless someone has changed it since. The
+// cluster could otherwise accept it later, as when a new leader reads the file.
+func (e *desiredEditor) restoreFile(written []byte) error {
+	switch current, err := os.ReadFile(e.path); {
+	case err != nil || !bytes.Equal(current, written):
+		return err
+	case e.onDisk == nil:
+		return os.Remove(e.path)
+	}
+	return edit.Save(e.path, e.onDisk)
+}
+
+// withdraw takes back the change that this command has published. revert gets the state and the
+// published text, and returns the text to publish, or why that is too late. withdraw also runs after
+// an interrupt.
+func (e *desiredEditor) withdraw(revert func(model.State, []byte) ([]byte, error)) (err error) {
+	ctx := e.cmd.Context()
+	e.cmd.SetContext(context.WithoutCancel(ctx))
+	defer e.cmd.SetContext(ctx)
+	if e.before, err = e.Report(e.cmd, e.client); err != nil {
+		return err
+	}
+	text, err := e.startingText()
+	if err != nil {
+		return err
+	}
+	generation := e.before.State.Accepted.Document.Generation
+	if draft, _ := source.Parse(text, e.path); generation != e.published || draft.Generation > generation {
+		return errors.New("someone else has changed the desired state")
+	}
+	if text, err = revert(e.before.State, text); err != nil {
+		return err
+	}
+	text, doc, err := e.renumber(text, e.path)
+	if err != nil {
+		return err
+	}
+	return e.save(text, doc)
 }
 
 func acceptedDigest(r model.Report) string {

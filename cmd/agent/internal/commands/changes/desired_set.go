@@ -1,6 +1,7 @@
 package changes
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -24,7 +25,8 @@ func desiredSetCommand() *cobra.Command {
 database.failover.mode. A value is YAML, except that text needs no quotes. Comments are kept.
 
 The command exits with 4 and changes nothing if a preflight check fails, if someone else
-changes the desired state meanwhile, or if --if-generation is not the active generation.`,
+changes the desired state meanwhile, or if --if-generation is not the active generation.
+With --wait, it withdraws stopped=true if the cluster refuses to stop.`,
 		Example: `ferryman desired set database.durability=required database.parameters.work_mem=64MB --wait
 ferryman desired set 'backups={repository: {path: /mnt/backups}}' --if-generation 7
 ferryman desired set --unset nodeSettings.n3`,
@@ -131,10 +133,30 @@ func (e *desiredEditor) followShutdown() (stopped bool, err error) {
 		return false, nil
 	}
 	err = follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleShutdown, shutdownResult(e.published, stopped))
-	if err == nil && stopped && e.before.State.WantsStop() {
+	switch _, refused := errors.AsType[stopRefusal](err); {
+	case refused && e.before.State.WantsStop(): // this command has not asked for the stop
+		err = fmt.Errorf("%w; until then, the stop remains pending", err)
+	case refused:
+		err = e.withdrawStop(err)
+	case err == nil && stopped && e.before.State.WantsStop():
 		cli.Say(e.cmd, "the cluster is stopped; changes are rolled out after it has started")
 	}
 	return stopped, err
+}
+
+// withdrawStop removes a refused `stopped: true`, which would stop the cluster whenever the cause
+// goes away. The command's other changes stay. It returns the refusal with the outcome.
+func (e *desiredEditor) withdrawStop(refusal error) error {
+	err := e.withdraw(func(s model.State, text []byte) ([]byte, error) {
+		if s.Shutdown.KeepsStopped() {
+			return nil, errors.New("the stop has begun meanwhile")
+		}
+		return edit.Assign(text, []edit.Assignment{{Key: "stopped", Remove: true}})
+	})
+	if err != nil {
+		return fmt.Errorf("%w\ncannot withdraw `stopped: true`: %w; see `ferryman status`", refusal, err)
+	}
+	return fmt.Errorf("%w\n`stopped: true` has been withdrawn (generation %d), and the cluster keeps running", refusal, e.published)
 }
 
 // followRollout is `ferryman rollout status --generation` for the published desired state.

@@ -158,6 +158,11 @@ func passResult(generation uint64) func(model.Report) (bool, error) {
 	}
 }
 
+// stopRefusal is the planner's reason for not stopping the cluster.
+type stopRefusal string
+
+func (r stopRefusal) Error() string { return string(r) }
+
 // shutdownResult ends once the desired state of the given generation has stopped or started the
 // cluster.
 func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, error) {
@@ -177,7 +182,7 @@ func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, erro
 			}
 			return true, errors.New("the cluster has been started, but accepts no writes: " + r.AssessWrites().Reason)
 		case refusal >= 0:
-			return true, errors.New(r.Decision.Waits[refusal].Reason + "; until then, the stop remains pending")
+			return true, stopRefusal(r.Decision.Waits[refusal].Reason)
 		default:
 			return s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped, nil
 		}

@@ -1,7 +1,6 @@
 package changes
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -111,7 +110,7 @@ func (u *upgrader) upgradeMajor(label string, r model.Release) error {
 	}
 	failed := err != nil && hasHalted(rehearsed.State)
 	if settled && (u.rehearse || failed || errors.Is(err, cli.ErrDeclined)) {
-		if err := u.withdraw(original); err != nil {
+		if err := u.withdrawVersion(original); err != nil {
 			return fmt.Errorf("cannot withdraw version %s: %w; run `ferryman desired set database.version=%s`",
 				label, err, u.from)
 		}
@@ -228,28 +227,14 @@ func (u *upgrader) approveUpgrade(m *model.MajorUpgrade) error {
 	return nil
 }
 
-// withdraw publishes the original text of the desired state again, which cancels the upgrade. It
-// also runs after an interrupt.
-func (u *upgrader) withdraw(original []byte) (err error) {
-	ctx := u.cmd.Context()
-	u.cmd.SetContext(context.WithoutCancel(ctx))
-	defer u.cmd.SetContext(ctx)
-	if u.before, err = u.Report(u.cmd, u.client); err != nil {
-		return err
-	}
-	switch s := u.before.State; {
-	case s.Accepted.Document.Generation != u.published:
-		return errors.New("someone else has changed the desired state")
-	case s.Major.Open() && s.Major.To.Generation == u.published && !s.Major.Approved.IsZero():
-		return errors.New("someone else has approved the upgrade")
-	}
-	if _, err := u.startingText(); err != nil {
-		return err
-	}
-	text, doc, err := u.renumber(original, u.path)
-	if err == nil {
-		err = u.save(text, doc)
-	}
+// withdrawVersion publishes the original text of the desired state again, which cancels the upgrade.
+func (u *upgrader) withdrawVersion(original []byte) error {
+	err := u.withdraw(func(s model.State, _ []byte) ([]byte, error) {
+		if s.Major.Open() && s.Major.To.Generation == u.published && !s.Major.Approved.IsZero() {
+			return nil, errors.New("someone else has approved the upgrade")
+		}
+		return original, nil
+	})
 	if err == nil {
 		cli.Say(u.cmd, "the desired state names %s again (generation %d); no database was stopped", u.from, u.published)
 	}
