@@ -62,12 +62,12 @@ func (c controlAPI) Request(ctx context.Context, r model.Request) error {
 	if deadline, ok := ctx.Deadline(); ok { // the caller should get the cause, not a timeout
 		patience = min(patience, time.Until(deadline)/2)
 	}
-	for began := time.Now(); ; {
-		err := c.n.requestAtLeader(ctx, r)
-		if !errors.Is(err, model.ErrNotLeader) || time.Since(began) >= patience || !wait.Sleep(ctx, 50*time.Millisecond) {
-			return err
-		}
+	err := c.n.requestAtLeader(ctx, r) // the leader may lose its role while it waits for a verdict
+	for began := time.Now(); errors.Is(err, model.ErrNotLeader) && time.Since(began) < patience &&
+		wait.Sleep(ctx, 50*time.Millisecond); {
+		err = c.n.requestAtLeader(ctx, r)
 	}
+	return err
 }
 
 // leaderChangeTime is how long a request that no Raft leader has accepted is repeated. Commands

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"ferryman/agent"
@@ -126,10 +127,11 @@ func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 			h.crash()
 		}
 		l.requireWriters(2*time.Minute, primary)
-		l.links.Isolate(primary.cfg.Node.Address)
 		for _, h := range replicas {
 			h.start()
 		}
+		synctest.Wait() // Isolate cuts only the links to running agents
+		l.links.Isolate(primary.cfg.Node.Address)
 		l.until("a leader", time.Minute, func(model.Report) bool { return true })
 		l.mustAsk(model.Request{Kind: model.RequestFailover, Dead: true})
 		l.replaced(before, 5*time.Minute)

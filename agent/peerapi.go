@@ -12,10 +12,8 @@ import (
 	"ferryman/agent/internal/fencing/resume"
 	"ferryman/agent/internal/members/invitation"
 	"ferryman/agent/internal/members/membership"
-	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/engines/database"
 	"ferryman/model"
 )
 
@@ -66,17 +64,10 @@ func (p peerAPI) Request(ctx context.Context, r model.Request) error {
 	if err != nil {
 		return err
 	}
-	switch r.Kind {
-	case model.RequestManage:
-		r, err = resume.Prepare(ctx, p.n.observer, p.n.group.State(), r)
-	case model.RequestAdopt:
-		report, _ := p.n.loop.Report()
-		if err = database.CheckAdoptable(report, r.Node); err == nil {
-			_, err = plan.PreviewAdoption(report)
+	if r.Kind == model.RequestManage {
+		if r, err = resume.Prepare(ctx, p.n.observer, p.n.group.State(), r); err != nil {
+			return err
 		}
-	}
-	if err != nil {
-		return err
 	}
 	err = p.n.loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &r})
 	if errors.Is(err, cluster.ErrTransferring) { // callers know that ErrNotLeader has had no effect

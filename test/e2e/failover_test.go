@@ -58,6 +58,7 @@ func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 	runScenarios(t, []scenario{
 		{"the virtual IP follows the primary", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(3, 20)) }},
+		{"requests that would do harm are refused", c.checkRequestsAreJudged},
 		{"databases are killed", func(t *testing.T) {
 			if n := harness.Rounds(3, 20); c.repeatDatabaseKill(t, rec, n) == 0 {
 				t.Errorf("none of %d killed databases was restarted in place", n)
@@ -84,6 +85,32 @@ func (c *localCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder, n i
 	}
 	rec.CheckEpochs(t)
 	t.Logf("%d switchovers; %s", n, g)
+}
+
+// checkRequestsAreJudged sends requests through the control socket that no command would send.
+func (c *localCluster) checkRequestsAreJudged(t *testing.T) {
+	refused := func(r model.Request, want string) {
+		t.Helper()
+		if err := c.Cluster.Request(t.Context(), r); !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), want) {
+			t.Fatalf("%+v: got %v, want a refusal with %q", r, err, want)
+		}
+	}
+	before := c.awaitFailoverReady(t)
+	epoch := before.State.Primary.Epoch
+	refused(model.Request{Kind: model.RequestFailover, Dead: true, Epoch: epoch}, "accepts writes")
+
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], Epoch: epoch})
+	c.awaitTrue(t, "the next epoch", func(r model.Report) bool { return r.State.Primary.Epoch > epoch })
+	refused(model.Request{Kind: model.RequestFailover, AcceptLoss: true, Epoch: epoch}, "was made in epoch")
+
+	c.awaitFailoverReady(t)
+	c.submit(t, model.Request{Kind: model.RequestUnmanage, HandBack: true})
+	c.submit(t, model.Request{Kind: model.RequestFreeze, HandBack: true})
+	refused(model.Request{Kind: model.RequestFreeze}, "interlock")
+	refused(model.Request{Kind: model.RequestManage}, "hand-back")
+	c.submit(t, model.Request{Kind: model.RequestUnfreeze})
+	c.submit(t, model.Request{Kind: model.RequestManage})
+	c.awaitFailoverReady(t)
 }
 
 // repeatHostLoss kills the primary's host n times, and restarts it after each failover.

@@ -428,6 +428,10 @@ var folders = []struct {
 		"agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/rules/election",
 		"internal/rules/ancestry", "internal/rules/operation",
 	}},
+	{"agent/plan/judge", []string{
+		"model", "upgrade", "agent/plan", "agent/state", "agent/plan/internal/disruption", "agent/plan/internal/facts",
+		topics + "replication",
+	}},
 	{"agent/cluster", []string{"model", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{"model", "agent/text"}},
 	{"agent/rpc", []string{"model", "agent/identity", "internal/wait"}},
@@ -444,7 +448,7 @@ var folders = []struct {
 	{"agent/lease/fake", nil},
 	{"agent/runner", []string{"model", "dbhooks", "systemd", "upgrade/install", "internal/wait", "internal/backupstore"}},
 	{"agent/runner/fake", nil},
-	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "internal/wait", "internal/text/redact", "internal/rules/operation"}},
+	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "agent/plan/judge", "internal/wait", "internal/text/redact", "internal/rules/operation"}},
 	{"test/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/engines/database", []string{
 		"model", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engines/engine",
@@ -501,7 +505,7 @@ var folders = []struct {
 		"model", "agent/config", "agent/installer", "agent/runner", "internal/host/osinfo", "internal/host/turnlock", "internal/wait",
 	}},
 	{"agent/internal/members/dupcheck", []string{"model", "agent/rpc", "agent/internal/members/membership", "agent/internal/members/peers"}},
-	{"agent/internal/fencing/resume", []string{"model", "internal/rules/election", "internal/engines/handback", "agent/rpc", "agent/internal/status/observe", "internal/wait"}},
+	{"agent/internal/fencing/resume", []string{"model", "internal/rules/election", "agent/rpc", "agent/internal/status/observe", "internal/wait"}},
 	{"agent", []string{
 		"model", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",
@@ -533,7 +537,7 @@ var folders = []struct {
 	{"demo", []string{"internal/sandbox"}},
 
 	{cmd + "cli", []string{
-		"agent/config", "agent/rpc", "agent/setup", "internal/text/render", "internal/wait", "model",
+		"agent/config", "agent/plan/judge", "agent/rpc", "agent/setup", "internal/text/render", "internal/wait", "model",
 	}},
 	{cmd + "support/account", nil},
 	{cmd + "support/bundle", []string{
@@ -557,8 +561,8 @@ var folders = []struct {
 	{cmd + "support/clients", []string{"model"}},
 	{cmd + "support/review", []string{cmd + "support/clients", "internal/engines/builtin", "internal/text/render", "model", "upgrade"}},
 	{cmd + "support/switchover", []string{
-		"agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview", "internal/text/render",
-		"model", "upgrade",
+		"agent/plan", "agent/plan/judge", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/preview",
+		"internal/text/render", "model",
 	}},
 	{cmd + "support/turn", []string{"agent/installer", "agent/rpc", "internal/host/osinfo", "internal/wait", "model"}},
 	{cmd + "support/view", []string{
@@ -580,8 +584,8 @@ var folders = []struct {
 		"internal/fleet", "internal/text/render", "model",
 	}},
 	{cmd + "commands/operations", []string{
-		"agent", "agent/plan", "agent/rpc", "agent/state", cmd + "cli", cmd + "support/switchover",
-		cmd + "support/when", "internal/text/render", "internal/wait", "model",
+		"agent", "agent/plan/judge", "agent/rpc", cmd + "cli", cmd + "support/switchover",
+		cmd + "support/when", "internal/text/render", "model",
 	}},
 	{cmd + "commands/recovery", []string{
 		"agent", "agent/cluster", "agent/config", "agent/plan", "agent/rpc", "agent/source", "agent/state",
@@ -594,7 +598,7 @@ var folders = []struct {
 		"internal/wait", "model", "systemd",
 	}},
 	{cmd + "commands/setup", []string{
-		"agent", "agent/cluster", "agent/config", "agent/identity", "agent/patroni", "agent/plan", "agent/rpc",
+		"agent", "agent/cluster", "agent/config", "agent/identity", "agent/patroni", "agent/plan", "agent/plan/judge", "agent/rpc",
 		"agent/setup", "agent/source", cmd + "cli", cmd + "support/account", cmd + "support/host",
 		cmd + "support/importer", cmd + "support/quickstart", "dbhooks", "dbhooks/conformance", "dbhooks/exec",
 		"dbhooks/ndb/importer", "internal/engines/builtin", "internal/engines/database",
@@ -664,7 +668,7 @@ var (
 		"dbhooks/internal/files", "dbhooks/internal/locked", "dbhooks/internal/logerror", "dbhooks/internal/preserved",
 	}
 	pureFolders = []string{
-		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
+		"model", "upgrade", "agent/plan", "agent/plan/judge", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
 		"internal/rules/ancestry", "internal/rules/operation", "internal/rules/remedy",
 		states + "txn", states + "primary", states + "backups", states + "major", states + "rollout",

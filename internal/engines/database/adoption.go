@@ -1,16 +1,12 @@
 package database
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"strings"
 	"time"
 
 	"ferryman/agent/config"
 	"ferryman/internal/engines/builtin"
 	"ferryman/internal/engines/engine"
-	"ferryman/model"
 )
 
 // OverriddenSettings describes the lines of the databases' own configuration files that Ferryman
@@ -60,28 +56,4 @@ func ConnectionProblem(ctx context.Context, db config.Database) string {
 		return in.Reason
 	}
 	return ""
-}
-
-// CheckAdoptable returns an error unless the node's agent sees a database that can be adopted.
-// Adoption happens only once, so after a wrong one no database could be adopted or created.
-func CheckAdoptable(r model.Report, node string) error {
-	m, ok := r.State.Member(node)
-	if !ok {
-		return nil // the state machine rejects the request
-	}
-	refuse := func(reason string) error {
-		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name,
-			fmt.Errorf("%w: %s", model.ErrRefused, reason))
-	}
-	reason := "the agent has not reported its status to the Raft leader yet"
-	for _, s := range r.View.Nodes[m.ID].Status.Services {
-		if a := s.Instance.Adoption; a != nil && len(a.Wrong) > 0 {
-			return refuse(strings.Join(a.Wrong, "; "))
-		}
-		if s.Instance.Initialised {
-			return nil
-		}
-		reason = cmp.Or(s.Instance.Reason, "the database is not initialized")
-	}
-	return refuse("the node's agent finds no database: " + reason)
 }

@@ -12,11 +12,6 @@ import (
 	"strings"
 )
 
-// FreezeReason marks the freeze that is requested once every node has confirmed the pause. It
-// forbids a resume, and tells hosts handed back later, perhaps without a quorum, that no agent will
-// act.
-const FreezeReason = "the cluster is being handed back to its operator"
-
 // Engine is implemented by the engines that support a hand-back.
 type Engine interface {
 	// PlanHandBack inspects the running database and adds to the plan. It changes nothing. An error

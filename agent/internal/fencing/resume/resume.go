@@ -12,7 +12,6 @@ import (
 
 	"ferryman/agent/internal/status/observe"
 	"ferryman/agent/rpc"
-	"ferryman/internal/engines/handback"
 	"ferryman/internal/rules/election"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -23,13 +22,8 @@ import (
 func Prepare(
 	ctx context.Context, observer *observe.Observer, s model.State, r model.Request,
 ) (model.Request, error) {
-	if s.Unmanaged == nil {
-		return r, nil // Apply refuses it
-	}
-	if s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason {
-		return r, refusal("`ferryman hand-back` has begun, and nothing could fence the database of a host " +
-			"that has been handed back; finish it on every host or, if no host has been changed, cancel it " +
-			"with `ferryman unfreeze`")
+	if s.Unmanaged == nil || s.IsHandingBack() {
+		return r, nil // the leader refuses it
 	}
 	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
 	found := awaitAgents(ctx, func() []observe.Result { return observer.All(ctx, s, req) })

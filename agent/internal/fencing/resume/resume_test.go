@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"ferryman/agent/internal/status/observe"
-	"ferryman/internal/engines/handback"
 	"ferryman/model"
 )
 
@@ -70,14 +69,6 @@ func TestResumeIgnoresMajorUpgradeReserveUnlessWritable(t *testing.T) {
 		if got, err := resolve(s, []observe.Result{primary, tt.reserve}, tt.request); !errors.Is(err, tt.want) || err == nil && got.Node != "" {
 			t.Errorf("%s: got a new primary %q and error %v, want none and %v", name, got.Node, err, tt.want)
 		}
-	}
-}
-
-func TestAHandBackCannotBeResumed(t *testing.T) {
-	s := model.State{Unmanaged: &model.Hold{}, Frozen: &model.Hold{Reason: handback.FreezeReason}}
-	r := model.Request{Resume: model.Resumption{Force: true}}
-	if _, err := Prepare(t.Context(), nil, s, r); !errors.Is(err, model.ErrRefused) {
-		t.Errorf("got %v, want a refusal", err)
 	}
 }
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"ferryman/agent/rpc"
@@ -102,27 +100,6 @@ func AwaitSettled(
 			return report, last
 		}
 	}
-}
-
-// PausePending describes the steps and nodes that keep a pause from taking effect, or returns "".
-func PausePending(r model.Report) string {
-	var pending []string
-	for _, st := range r.State.Ledger {
-		if st.Open() && !st.Op.ByLeader() {
-			pending = append(pending, fmt.Sprintf("%s is running on %s", st.Op, r.State.Members[st.Node].Name))
-		}
-	}
-	for id, m := range r.State.Members {
-		switch v := r.View.Nodes[id]; {
-		case m.Witness || m.Lost:
-		case !v.Reachable:
-			pending = append(pending, m.Name+" is unreachable")
-		case !v.Status.Paused:
-			pending = append(pending, m.Name+" has not confirmed the pause")
-		}
-	}
-	slices.Sort(pending)
-	return strings.Join(pending, ", ")
 }
 
 // PrimaryOf returns the name of the primary's node.

@@ -183,7 +183,7 @@ func (r *relocator) finishInterrupted(work func() error) error {
 func (r *relocator) runWithoutTurn(work func() error) error {
 	s := r.report.State
 	if self, _ := s.Member(r.node); self.ID == s.Primary.Node && plan.TurnOutage(r.report, self.ID) == "" {
-		if err := switchover.Run(r.cmd, &r.Console, nil, r.yes, false); err != nil {
+		if err := switchover.Run(r.cmd, &r.Console, nil, cli.Costs{Yes: r.yes}, false); err != nil {
 			return err
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"ferryman/agent/rpc"
-	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/internal/text/render"
 	"ferryman/model"
@@ -84,15 +83,9 @@ func isMajorLast(s model.State) bool {
 	return !database && (!changed || agents.Generation < m.To.Generation)
 }
 
-// checkRequest returns the error with which the cluster would refuse a request.
-func checkRequest(r model.Report, request model.Request) error {
-	_, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
-	return err
-}
-
 func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, before model.Report) error {
 	request := model.Request{Kind: model.RequestUndoMajor, Reason: u.reason, AcceptLoss: u.acceptLoss}
-	if err := checkRequest(before, request); err != nil {
+	if err := cli.Judge(before, request).Err(); err != nil {
 		return err
 	}
 	if err := render.Undo(c.OutOrStdout(), before, cli.RenderStyle(c.OutOrStdout())); err != nil {
@@ -209,7 +202,7 @@ until you remove them with "ferryman set-aside". Only a backup then leads back t
 version, without the writes made since the upgrade.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
-				if err := checkRequest(r, request); err != nil {
+				if err := cli.Judge(r, request).Err(); err != nil {
 					return err
 				}
 				back := r.WayBack()

@@ -5,10 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
-	"ferryman/agent/plan"
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
@@ -45,29 +44,7 @@ confirmation. It then kills the primary's database. In a script, pass
 				r.Node = args[0]
 			}
 			return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, report model.Report) error {
-				next := func() (model.Report, error) { return k.Report(c, client) }
-				err := checkFailoverAllowed(report, r)
-				if r.Dead && errors.Is(err, errPrimaryServes) {
-					if report, err = awaitNewsOfPrimary(c.Context(), report, next); err != nil {
-						return err
-					}
-					err = checkFailoverAllowed(report, r)
-				}
-				if errors.Is(err, errPrimaryServes) || err == nil && r.AcceptLoss {
-					err = confirmForcedFailover(c, report, r, err)
-					r.Dead, r.AcceptLoss = false, true // its agent must confirm the fence
-				}
-				if err == nil && r.Dead {
-					err = checkPrimaryIsSilent(c.Context(), report, next)
-				}
-				if err != nil {
-					return err
-				}
-				if err := k.Submit(c, client, r); err != nil {
-					return err
-				}
-				cli.Say(c, "failover requested; waiting for a primary that accepts writes")
-				return awaitFailover(c, &k, client, report, r.Node)
+				return failover(c, &k, client, report, r)
 			})
 		}}
 	k.AddFlags(c)
@@ -76,6 +53,78 @@ confirmation. It then kills the primary's database. In a script, pass
 	c.Flags().BoolVar(&r.AcceptLoss, "accept-data-loss", false,
 		"kill a primary that is still running, and lose the writes that its replacement lacks")
 	return c
+}
+
+// failover requests a failover from the primary in before, and waits for its result. The flags in r
+// are the consents to its costs.
+func failover(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, before model.Report, r model.Request) error {
+	r.Epoch, r.Consent = before.State.Primary.Epoch, r.Consents()
+	r.Dead = r.Dead && !r.AcceptLoss // its agent must confirm the fence
+	report, verdict, err := awaitVerdict(c, k, client, before, r)
+	switch {
+	case err != nil:
+		return err
+	case report.State.Primary.Epoch > r.Epoch:
+		cli.Say(c, "%s has been replaced meanwhile, so nothing was requested", cli.PrimaryOf(before))
+		return awaitFailover(c, k, client, before, r.Node)
+	case errors.Is(verdict.Refusal, judge.ErrPrimaryServes):
+		r.Dead, r.AcceptLoss = false, true
+		err = confirmForcedFailover(c, report, r, verdict.Refusal)
+	default:
+		if err = verdict.Err(); err == nil && r.AcceptLoss {
+			cli.Say(c, "%s", verdict.Costs[0].Message)
+		}
+	}
+	if err == nil {
+		err = k.Submit(c, client, r)
+	}
+	if err != nil {
+		return err
+	}
+	cli.Say(c, "failover requested; waiting for a primary that accepts writes")
+	return awaitFailover(c, k, client, before, r.Node)
+}
+
+// awaitVerdict judges r until the verdict is final, as the leader will unless it is an older one.
+func awaitVerdict(
+	c *cobra.Command, k *cli.Console, client *rpc.ControlClient, last model.Report, r model.Request,
+) (_ model.Report, verdict judge.Verdict, err error) {
+	began, nodes := time.Now(), map[model.NodeID]model.NodeView{}
+	isFinal := func(report model.Report) (bool, error) {
+		for id, n := range report.View.Nodes {
+			if n.Advanced.IsZero() { // an older leader
+				n.Advanced = nodes[id].AdvancedWith(n.Status, report.Time)
+				report.View.Nodes[id] = n
+			}
+		}
+		nodes, verdict = report.View.Nodes, cli.Judge(report, r)
+		return time.Since(began) >= verdict.Patience, nil
+	}
+	if final, _ := isFinal(last); !final {
+		last, err = k.Await(c, client, 0, isFinal)
+	}
+	if errors.Is(err, cli.ErrStillWaiting) { // the refusal says more
+		err = nil
+	}
+	return last, verdict, err
+}
+
+// confirmForcedFailover offers the forced failover r in place of one that was refused. Without a
+// terminal, it extends the refusal.
+func confirmForcedFailover(c *cobra.Command, report model.Report, r model.Request, refusal error) error {
+	verdict := cli.Judge(report, r)
+	if verdict.Refusal != nil {
+		return refusal
+	}
+	loss := verdict.Costs[0].Message
+	if !cli.IsTerminal(c.InOrStdin()) {
+		return fmt.Errorf("%w; if that is impossible, add --accept-data-loss: %s", refusal, loss)
+	}
+	cli.Say(c, "the primary %s accepts writes, and `ferryman switchover` would keep all of them; %s", cli.PrimaryOf(report), loss)
+	if !cli.Agreed(c, "Force the failover?") {
+		return cli.ErrDeclined
+	}
+	return nil
 }
 
 // failoverWait is how long the command waits, beyond the old primary's lease, by default.
@@ -117,72 +166,6 @@ func failoverWaitReason(r model.Report) error {
 	for _, w := range r.Decision.Waits {
 		if w.Rule == model.RulePrimary {
 			return fmt.Errorf("%w: no new primary has been promoted yet: %s", model.ErrUnavailable, w.Reason)
-		}
-	}
-	return nil
-}
-
-// errPrimaryServes is the reason for a refusal that the operator can override.
-var errPrimaryServes = errors.New("is reachable and accepts writes")
-
-// checkFailoverAllowed refuses a failover from a primary that accepts writes, and one that would
-// wait for an extended lease.
-func checkFailoverAllowed(r model.Report, req model.Request) error {
-	s := r.State
-	primary := s.Members[s.Primary.Node]
-	if s.Primary.Epoch == 0 {
-		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", model.ErrRefused)
-	}
-	if _, ok := s.Member(req.Node); !ok && req.Node != "" {
-		return fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", model.ErrRefused, req.Node)
-	}
-	reachable := r.View.Nodes[primary.ID].Reachable
-	svc, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
-	suspended := s.FailoverSuspension(r.Time) != "" || slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
-		return w.Rule == model.RulePrimary && w.Code == "flapping"
-	})
-	liftsSuspension := suspended && !req.Dead && req.Node == ""
-	// With --primary-is-dead, allow a failover from a primary that hangs, rejects writes or cannot
-	// be queried. That needs FormatOperations, because older leaders would not fence it first.
-	in, killable := svc.Instance, s.Format >= model.FormatOperations
-	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
-	switch {
-	case req.AcceptLoss && !reachable:
-		return fmt.Errorf("%w: the primary %s is unreachable, so its database cannot be killed; make sure that it is "+
-			"down, then pass --primary-is-dead instead of --accept-data-loss", model.ErrRefused, primary.Name)
-	case req.AcceptLoss, liftsSuspension, broken:
-		return nil
-	case reachable && in.Writable && killable && in.Unobservable != "":
-		return fmt.Errorf("%w: the primary %s cannot be queried (%s), but may still serve its clients; to kill "+
-			"it and accept possible data loss, add --primary-is-dead", model.ErrRefused, primary.Name, in.Unobservable)
-	case reachable && in.Writable:
-		return fmt.Errorf("%w: the primary %s %w; use `ferryman switchover` to replace it with a replica that "+
-			"has caught up", model.ErrRefused, primary.Name, errPrimaryServes)
-	case req.Dead:
-		return nil
-	}
-	return plan.CheckFailoverDelay(r)
-}
-
-// confirmForcedFailover states what a failover from a running primary loses. Unless req accepts
-// that, it asks the operator or, without a terminal, extends the refusal.
-func confirmForcedFailover(c *cobra.Command, r model.Report, req model.Request, refusal error) error {
-	named, _ := r.State.Member(req.Node)
-	preview, err := plan.PreviewForcedFailover(r, named.ID)
-	switch {
-	case req.AcceptLoss && err == nil:
-		cli.Say(c, "%s", preview)
-	case req.AcceptLoss:
-		return err
-	case err != nil:
-		return refusal
-	case !cli.IsTerminal(c.InOrStdin()):
-		return fmt.Errorf("%w; if that is impossible, add --accept-data-loss: %s", refusal, preview)
-	default:
-		cli.Say(c, "the primary %s accepts writes, and `ferryman switchover` would keep all of them; %s",
-			cli.PrimaryOf(r), preview)
-		if !cli.Agreed(c, "Force the failover?") {
-			return cli.ErrDeclined
 		}
 	}
 	return nil

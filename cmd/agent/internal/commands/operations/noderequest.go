@@ -8,34 +8,30 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
-	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/cli"
-	"ferryman/cmd/agent/internal/support/switchover"
 	"ferryman/model"
 )
 
 // nodeRequest holds what `restart NODE` and `reinit NODE` have in common.
 type nodeRequest struct {
 	cli.Console
-	kind, cancelKind    model.RequestKind
-	reason, slot        string
-	yes, noWait, cancel bool
+	kind, cancelKind model.RequestKind
+	reason, slot     string
+	noWait, cancel   bool
+	costs            cli.Costs
 }
 
 func (n *nodeRequest) flags(c *cobra.Command) {
 	n.Console.AddFlags(c)
 	c.Flags().StringVar(&n.reason, "reason", "", "reason for the request, shown in the list of events")
-	c.Flags().BoolVarP(&n.yes, "yes", "y", false, "do not ask for confirmation")
+	n.costs.AddFlags(c, "do not ask for confirmation")
 	c.Flags().BoolVar(&n.noWait, "no-wait", false, "return without waiting for NODE to be healthy")
 	c.Flags().BoolVar(&n.cancel, "cancel", false, "withdraw the pending request for NODE")
 }
 
-// run checks the request, has it confirmed, submits it and waits for the result.
-func (n *nodeRequest) run(
-	c *cobra.Command, node string, ask func(model.Report, model.Member) error,
-) error {
+// run has the request confirmed, submits it and waits for the result.
+func (n *nodeRequest) run(c *cobra.Command, node string, prompt func(model.Report, model.Member) cli.Prompt) error {
 	request := model.Request{Kind: n.kind, Node: node, Reason: n.reason, Slot: n.slot}
 	if n.cancel {
 		request.Kind = n.cancelKind
@@ -43,10 +39,8 @@ func (n *nodeRequest) run(
 			"will finish", c.Name(), node)
 	}
 	return n.WithReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
-		m, err := checkNodeRequest(before, request)
-		if err == nil && !n.yes {
-			err = ask(before, m)
-		}
+		m, _ := before.State.Member(node)
+		request, err := n.costs.Confirm(c, before, request, prompt(before, m))
 		if err == nil {
 			err = n.Submit(c, client, request)
 		}
@@ -59,20 +53,6 @@ func (n *nodeRequest) run(
 		}
 		return n.wait(c, client, m, before.State.LastEvent)
 	})
-}
-
-// checkNodeRequest returns the member that request names, or why it cannot begin now.
-func checkNodeRequest(r model.Report, request model.Request) (model.Member, error) {
-	m, _ := r.State.Member(request.Node)
-	var err error // the request may end a node update that would otherwise block it
-	if r.State, _, err = state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
-		return m, err
-	}
-	err = plan.CheckNodeRequest(r, request.Kind, m.ID)
-	if err != nil && len(r.State.Members) == 1 {
-		err = fmt.Errorf("%w; to restart the database in place, run `ferryman restart` without naming a node", err)
-	}
-	return m, err
 }
 
 // wait prints the node's events with a Seq above seen, until the request has finished.
@@ -117,17 +97,11 @@ Without NODE, begin a rolling restart of all nodes and return at once.`,
 			if len(args) == 0 {
 				return n.restartAll(c)
 			}
-			return n.run(c, args[0], func(r model.Report, m model.Member) error {
+			return n.run(c, args[0], func(r model.Report, m model.Member) cli.Prompt {
 				if m.ID != r.State.Primary.Node {
-					return nil
+					return cli.Prompt{Question: "Restart " + m.Name + " anyway?"}
 				}
-				for _, warning := range switchover.Differences(r, "") {
-					cli.Say(c, "warning: %s", warning)
-				}
-				if !cli.Agreed(c, m.Name+" is the primary. Switch over, then restart it?") {
-					return cli.ErrDeclined
-				}
-				return nil
+				return cli.Prompt{Question: m.Name + " is the primary. Switch over, then restart it?", Always: true}
 			})
 		},
 	}
@@ -140,12 +114,14 @@ func (n *nodeRequest) restartAll(c *cobra.Command) error {
 		return cli.Usage("--cancel needs a node; `ferryman rollout abort` stops a rolling restart")
 	}
 	return n.With(c, func(client *rpc.ControlClient) error {
-		// Refuse during a pause, or the restart and its switchover would begin on resume. An error
-		// from Report is ignored, because Submit would return it too.
-		if r, err := n.Report(c, client); err == nil && r.State.Unmanaged != nil {
-			return fmt.Errorf("%w: Ferryman is paused; run `ferryman resume` first", model.ErrRefused)
+		request := model.Request{Kind: model.RequestRestart, Reason: n.reason}
+		r, err := n.Report(c, client)
+		if err == nil {
+			err = cli.Judge(r, request).Err() // an older leader does not
 		}
-		err := n.Submit(c, client, model.Request{Kind: model.RequestRestart, Reason: n.reason})
+		if err == nil {
+			err = n.Submit(c, client, request)
+		}
 		if err == nil {
 			cli.Say(c, "rolling restart requested; run `ferryman rollout status --watch` to see the progress")
 		}
@@ -168,12 +144,13 @@ With NDB Cluster or RonDB, the services of NODE are rebuilt in turn from the oth
 or only the one that --slot names.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return n.run(c, args[0], func(r model.Report, m model.Member) error {
+			return n.run(c, args[0], func(r model.Report, m model.Member) cli.Prompt {
 				question := fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, cli.PrimaryOf(r))
 				if r.State.Topology != nil {
 					question = fmt.Sprintf("Rebuild %s on %s from the other nodes?", cmp.Or(n.slot, "all services"), m.Name)
 				}
-				return cli.Confirm(c, question, "reinit replaces the data on "+m.Name+"; pass --yes to confirm")
+				return cli.Prompt{Question: question, Always: true,
+					NeedsYes: "reinit replaces the data on " + m.Name + "; pass --yes to confirm"}
 			})
 		},
 	}

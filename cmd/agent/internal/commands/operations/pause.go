@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/internal/text/render"
@@ -25,7 +26,7 @@ The command returns once the pause is in effect on every node. It can be repeate
 				if err := cli.SubmitRequest(ctx, client, r); err != nil {
 					return err
 				}
-				if _, pending := cli.AwaitSettled(ctx, client, cli.PausePending); pending != "" {
+				if _, pending := cli.AwaitSettled(ctx, client, judge.PausePending); pending != "" {
 					return fmt.Errorf("the pause is recorded but not yet in effect on every node: %s; "+
 						"repeat the command to keep waiting, unless it lists only hosts that are certainly down", pending)
 				}

@@ -1,9 +1,11 @@
 package operations
 
 import (
+	"cmp"
 	"context"
 	"time"
 
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/switchover"
@@ -16,7 +18,8 @@ import (
 
 func switchoverCommand() *cobra.Command {
 	var k cli.Console
-	var yes, cancel, dry bool
+	var costs cli.Costs
+	var cancel, dry bool
 	var at string
 	c := &cobra.Command{
 		Use:   "switchover [NODE]",
@@ -41,13 +44,13 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 			case cancel:
 				return k.SubmitAndSay(c, model.Request{Kind: model.RequestCancelSwitchover}, "the scheduled switchover is cancelled")
 			case timed && at != "now":
-				return scheduleSwitchover(c, &k, args, at, yes)
+				return scheduleSwitchover(c, &k, args, at, costs)
 			}
-			return switchover.Run(c, &k, args, yes, dry)
+			return switchover.Run(c, &k, args, costs, dry)
 		},
 	}
 	k.AddFlags(c)
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation after a warning")
+	costs.AddFlags(c, "do not ask for confirmation after a warning")
 	c.Flags().StringVar(&at, "at", "",
 		`schedule it for a time such as "2030-01-31 02:00", "tomorrow 02:00 UTC" or "+45m"`)
 	c.Flags().BoolVar(&cancel, "cancel", false, "withdraw the scheduled switchover")
@@ -56,7 +59,7 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 }
 
 // scheduleSwitchover implements `switchover [NODE] --at TIME`.
-func scheduleSwitchover(c *cobra.Command, k *cli.Console, args []string, at string, yes bool) error {
+func scheduleSwitchover(c *cobra.Command, k *cli.Console, args []string, at string, costs cli.Costs) error {
 	due, err := when.Parse(at, time.Now())
 	if err != nil {
 		return cli.Usage("--at: %w", err)
@@ -66,7 +69,8 @@ func scheduleSwitchover(c *cobra.Command, k *cli.Console, args []string, at stri
 		request.Node = args[0]
 	}
 	return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, r model.Report) error {
-		if err := switchover.Confirm(c, switchover.Differences(r, request.Node), yes); err != nil {
+		request, err := costs.Confirm(c, r, request, switchover.Prompt)
+		if err != nil {
 			return err
 		}
 		if err := k.Submit(c, client, request); err != nil {
@@ -74,7 +78,10 @@ func scheduleSwitchover(c *cobra.Command, k *cli.Console, args []string, at stri
 		}
 		cli.Say(c, "switchover scheduled for %s (in %s); `ferryman switchover --cancel` withdraws it",
 			render.Timestamp(due), time.Until(due).Round(time.Second))
-		if _, err := switchover.Candidate(r, args); err != nil {
+		if request.Kind, request.At = model.RequestSwitchover, (time.Time{}); request.Node == "" {
+			request.Node, err = judge.BestCandidate(r)
+		}
+		if err = model.TrimRefusal(cmp.Or(err, cli.Judge(r, request).Err())); err != nil {
 			cli.Say(c, "warning: if the switchover were due now, it would be %v", err)
 		}
 		return nil

@@ -6,15 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/cli"
@@ -56,7 +55,7 @@ repeat. To remove only one node from a managed cluster, use ` + "`ferryman leave
 			}
 			if !b.Begun() {
 				local, _ := k.Local(c) // pauseForGood handles an unreachable agent
-				if err := checkNoMajorUpgrade(local.State); err != nil {
+				if err := judge.CheckHandBack(local.State); err != nil {
 					return err
 				}
 				fmt.Fprintln(c.OutOrStdout(), "On all nodes:\n  - pause Ferryman: no failover, fencing, repair or backup")
@@ -120,24 +119,6 @@ func planHandBack(c *cobra.Command, path string) (*setup.HandBack, error) {
 	return b, nil
 }
 
-// checkNoMajorUpgrade refuses a hand-back that would leave a database stopped, or on another major
-// version than the primary.
-func checkNoMajorUpgrade(s model.State) error {
-	m, why := s.Major, ""
-	switch {
-	case m.Undecided():
-		why = "a major upgrade is in progress; wait for it, or run `ferryman rollout abort` to cancel it"
-	case m != nil && m.IsReserve(m.Reserve):
-		why = s.NodeName(m.Reserve) + " is the reserve of a major upgrade; run `ferryman rollout release-reserve`, " +
-			"and wait until it is a replica again"
-	case m.Open() || slices.ContainsFunc(slices.Collect(maps.Keys(s.Members)), m.Holds):
-		why = "a major upgrade has not ended on all nodes; `ferryman status` shows what it is waiting for"
-	default:
-		return nil
-	}
-	return fmt.Errorf("%w: %s", model.ErrRefused, why)
-}
-
 // pauseForGood returns once no agent will fail over, fence or repair. The first host to be handed
 // back waits until every node has confirmed a pause, and then commits a freeze, which also forbids
 // a resume. Later hosts find that freeze in their local state, so they need no quorum.
@@ -146,31 +127,28 @@ func pauseForGood(c *cobra.Command, k cli.Console, b *setup.HandBack, force bool
 		ctx, cancel := context.WithTimeout(c.Context(), k.Timeout)
 		defer cancel()
 		local, err := client.Local(ctx)
-		if err != nil || isHandingBack(local.State) {
+		if s := local.State; err != nil || s.IsHandingBack() && !s.Frozen.At.Before(s.Unmanaged.At) {
 			return err
 		}
-		if err := checkNoMajorUpgrade(local.State); err != nil { // one may have begun during the prompt
+		r := model.Request{Kind: model.RequestUnmanage, Reason: model.HandBackReason, HandBack: true, Consent: model.ConsentTo()}
+		if force {
+			r.Consent = model.ConsentTo(model.CostNoRepair, model.CostSplitBrain)
+		}
+		report, err := client.Report(ctx)
+		if err == nil {
+			err = cli.Judge(report, r).Err() // an older leader does not
+		}
+		if err == nil {
+			err = cli.SubmitRequest(ctx, client, r)
+		}
+		if err != nil {
 			return err
 		}
-		// Refuse while writes are down, because after the freeze no agent would repair the primary.
-		if r, err := client.Report(ctx); errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable) {
-			return err
-		} else if err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
-			if w := r.AssessWrites(); w.Status == model.WritesUnavailable && w.Code != model.CodeReadOnlyDefault {
-				return fmt.Errorf("%w: writes are unavailable: %s; let Ferryman repair the cluster first",
-					model.ErrRefused, w.Reason)
-			}
-		}
-		pause := model.Request{Kind: model.RequestUnmanage, Reason: handback.FreezeReason}
-		if err := cli.SubmitRequest(ctx, client, pause); err != nil {
-			return err
-		}
-		if _, pending := cli.AwaitSettled(ctx, client, cli.PausePending); pending != "" && !force {
+		if _, pending := cli.AwaitSettled(ctx, client, judge.PausePending); pending != "" && !force {
 			return fmt.Errorf("the pause is recorded but not yet in effect on every node: %s", pending)
 		}
-		ctx, cancel = context.WithTimeout(c.Context(), k.Timeout)
-		defer cancel()
-		return cli.SubmitRequest(ctx, client, model.Request{Kind: model.RequestFreeze, Reason: handback.FreezeReason})
+		r.Kind = model.RequestFreeze
+		return k.Submit(c, client, r)
 	})
 	if err != nil && (!force || c.Context().Err() != nil) {
 		cli.Say(c, "this host has not been handed back; repeat the command, or pass --force if every other agent is "+
@@ -185,11 +163,6 @@ func pauseForGood(c *cobra.Command, k cli.Console, b *setup.HandBack, force bool
 			"quorum and repeat the command", model.ErrRefused)
 	}
 	return nil
-}
-
-func isHandingBack(s model.State) bool {
-	return s.Unmanaged != nil && s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason &&
-		!s.Frozen.At.Before(s.Unmanaged.At)
 }
 
 // serviceRequest and serviceAnswer pass between root and handBackServiceCommand.

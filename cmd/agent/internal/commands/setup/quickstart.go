@@ -13,11 +13,11 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/quickstart"
-	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/engine"
 	"ferryman/model"
 
@@ -347,7 +347,7 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 }
 
 func (q *quickStart) adopt(client *rpc.ControlClient, r model.Report) error {
-	err := database.CheckAdoptable(r, q.Name)
+	err := judge.CheckAdoptable(r, q.Name)
 	if err == nil && !q.previewed {
 		err = previewAdoption(q.Out, r, q.Name)
 		q.previewed = err == nil

@@ -18,12 +18,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// Prompt is asked before a switchover that has costs.
+var Prompt = cli.Prompt{Question: "Switch over anyway?"}
+
 // Run switches over to the node in args, or to the best candidate, and waits for the result.
-func Run(c *cobra.Command, k *cli.Console, args []string, yes, dry bool) error {
+func Run(c *cobra.Command, k *cli.Console, args []string, costs cli.Costs, dry bool) error {
 	return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, before model.Report) error {
 		var to string
 		err := k.Within(c, func(ctx context.Context) (err error) {
-			to, err = checkedCandidate(ctx, client, before, args)
+			to, err = chooseCandidate(ctx, client, before, args)
 			return err
 		})
 		if err != nil {
@@ -31,13 +34,13 @@ func Run(c *cobra.Command, k *cli.Console, args []string, yes, dry bool) error {
 		}
 		if dry {
 			return k.Within(c, func(ctx context.Context) error {
-				return previewSwitchover(ctx, c.OutOrStdout(), client, before, to)
+				return previewSwitchover(ctx, c.OutOrStdout(), client, before, to, costs)
 			})
 		}
-		if err := Confirm(c, immediateWarnings(before, to), yes); err != nil {
+		request, err := costs.Confirm(c, before, requestFor(to), Prompt)
+		if err != nil {
 			return err
 		}
-		request := model.Request{Kind: model.RequestSwitchover, Node: to}
 		if err := k.Submit(c, client, request); err != nil {
 			return err
 		}
@@ -47,12 +50,14 @@ func Run(c *cobra.Command, k *cli.Console, args []string, yes, dry bool) error {
 }
 
 // previewSwitchover prints what a switchover would do, or returns why it would be refused.
-func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, r model.Report, to string) error {
-	first, err := rehearseSwitchover(r, to)
-	if err != nil {
-		return err
+func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, r model.Report, to string,
+	costs cli.Costs,
+) error {
+	verdict := cli.Judge(r, requestFor(to))
+	if verdict.Refusal != nil {
+		return verdict.Refusal
 	}
-	v := checkCandidate(ctx, agent, first)
+	v := checkCandidate(ctx, agent, r, to)
 	if len(v.Blockers) > 0 {
 		return fmt.Errorf("%w: the switchover would be aborted: %s cannot serve as the primary: %s",
 			model.ErrRefused, to, strings.Join(v.Blockers, "; "))
@@ -61,94 +66,11 @@ func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, 
 	if v.Unchecked != "" {
 		text += "not checked: " + preview.NotMade(to, v.Unchecked) + "\n"
 	}
-	for _, warning := range immediateWarnings(r, to) {
-		text += "warning: " + warning + "\n"
+	for _, cost := range verdict.Costs {
+		text += "warning: " + render.PrintableLine(cost.Message) + "\n"
 	}
-	_, err = io.WriteString(w, text)
-	return err
-}
-
-// Confirm prints the warnings, if there are any, and asks whether to go on.
-func Confirm(c *cobra.Command, warnings []string, yes bool) error {
-	for _, warning := range warnings {
-		cli.Say(c, "warning: %s", warning)
-	}
-	if len(warnings) > 0 && !yes && !cli.Agreed(c, "Switch over anyway?") {
-		return cli.ErrDeclined
-	}
-	return nil
-}
-
-// immediateWarnings returns the Differences and the work that a switchover would interrupt now. The
-// latter is irrelevant to a scheduled switchover.
-func immediateWarnings(r model.Report, to string) []string {
-	return append(Differences(r, to), interruptions(r, to)...)
-}
-
-// Differences returns what a switchover to the named node will lose or change.
-func Differences(r model.Report, to string) (all []string) {
-	m, _ := r.State.Member(to)
-	for _, id := range []model.NodeID{r.State.Primary.Node, m.ID} {
-		svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
-		for _, what := range svc.Instance.Unreplicated {
-			all = append(all, r.State.Members[id].Name+": a switchover will lose "+what)
-		}
-		if why := svc.Instance.Incompatible; why != "" && svc.Instance.Damaged == "" { // damage is a blocker
-			all = append(all, r.State.Members[id].Name+": "+why+"; rebuild them with REINDEX before clients write")
-		}
-		for _, what := range svc.Instance.Differs {
-			all = append(all, r.State.Members[id].Name+": "+what)
-		}
-	}
-	for _, problem := range r.View.Nodes[m.ID].Status.Problems { // such as a repository that is not mounted
-		all = append(all, m.Name+": "+render.PrintableLine(problem))
-	}
-	return all
-}
-
-// interruptions returns a warning for each clone or rewind that a switchover to the named node
-// would interrupt, and another if commits would wait because those replicas are missing.
-func interruptions(r model.Report, to string) (all []string) {
-	s, spare := r.State, 0
-	for _, m := range render.Members(r) {
-		svc, _ := r.View.Nodes[m.ID].Status.Service(s.Primary.Slot)
-		switch op := rebuildOf(s, m.ID); {
-		case op == model.OpRewind:
-			all = append(all, m.Name+" is being rewound from the primary; a switchover can interrupt that, "+
-				"and the node may then need a full clone; wait until `ferryman status` shows it as healthy")
-		case op == model.OpClone:
-			all = append(all, m.Name+" is being cloned from the primary, or is about to be; a switchover "+
-				"can interrupt the clone, which then starts over; wait until `ferryman status` shows "+
-				"the node as healthy")
-		case m.ID != s.Primary.Node && m.Name != to && svc.Instance.Streaming && s.Settings(m.ID).Synchronous():
-			spare++
-		}
-	}
-	if len(all) > 0 && s.Accepted != nil && spare < s.Accepted.Document.Database.Guarantees() {
-		all = append(all, fmt.Sprintf("commits on %s will wait until %s or another node has rejoined as a "+
-			"synchronous replica", to, cli.PrimaryOf(r)))
-	}
-	return all
-}
-
-// rebuildOf returns the clone or rewind from the primary that the node is undergoing, or "". A
-// pending reinit counts, because its clone can begin before the switchover does.
-func rebuildOf(s model.State, id model.NodeID) model.Op {
-	request, pending := s.NodeRequests[id]
-	pending = pending && request.Kind == model.RequestReinit
-	for _, st := range s.Ledger {
-		switch {
-		case st.Node != id || st.Service != s.Primary.Slot:
-		case st.Open() && (st.Op == model.OpClone || st.Op == model.OpRewind):
-			return st.Op
-		case st.Op == model.OpClone && st.ID >= request.FirstStep && st.Outcome.Done():
-			pending = false
-		}
-	}
-	if pending {
-		return model.OpClone
-	}
-	return ""
+	_, err := io.WriteString(w, text)
+	return cmp.Or(err, cli.Judge(r, costs.Scripted(r, requestFor(to))).Err())
 }
 
 // awaitSwitchover waits until the new primary can commit or the switchover has been aborted.

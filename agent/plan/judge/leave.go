@@ -1,0 +1,83 @@
+package judge
+
+import (
+	"slices"
+
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/facts/replication"
+	"ferryman/model"
+	"ferryman/upgrade"
+)
+
+// checkLeave adds the costs of a node's removal. The planner waits with whatever is not safe yet.
+func checkLeave(t *trial) error {
+	c, r := t.c, t.request
+	n, member := c.Node(t.member().ID)
+	if !member { // a node that has left can still be revoked
+		return nil
+	}
+	addQuorumCost(t, n)
+	if c.State.Major.IsReserve(n.ID()) {
+		t.cost(model.CostLostReserve, "%s is the reserve of a major upgrade, which cannot be undone without it", n.Name())
+	}
+	if isNeededForCommits(c, n) {
+		t.cost(model.CostBlockedCommits, "without %s, commits will block, because too few synchronous replicas remain "+
+			"for database.durability required; add a node first, or lower database.durability", n.Name())
+	}
+	// A revocation must not wait, and nothing can keep a host that is being terminated.
+	if r.Revoke || n.Member.LeaveOnTerminate && r.By == n.Name() {
+		t.request.Consent = model.ConsentTo(model.CostKinds()...)
+	}
+	return nil
+}
+
+// isNeededForCommits reports whether n takes part in commits, and the other nodes are too few for a
+// primary and its synchronous replicas.
+func isNeededForCommits(c *facts.Cluster, n upgrade.Node) bool {
+	if c.State.Accepted == nil || c.State.Primary.Epoch == 0 || n.Member.Want == model.WantLeaving {
+		return false
+	}
+	counts := func(o upgrade.Node) bool { return o.Primary || o.Settings.Synchronous() }
+	need := c.State.Accepted.Document.Database.Guarantees()
+	// Until the primary has reported, assume that n is connected.
+	connected := n.Primary || replication.IsConnected(c, n) || !c.View.Nodes[c.State.Primary.Node].Known
+	return need > 0 && counts(n) && len(n.Member.Services) > 0 && connected && facts.Tally(c.Serving, counts) == need+1
+}
+
+// addQuorumCost adds the effect of the removal of n on the quorum. With fewer than three nodes,
+// only one is a voter.
+func addQuorumCost(t *trial, n upgrade.Node) {
+	if away := unreachableQuorumVoter(t.c, n.ID()); away != "" {
+		t.cost(model.CostWeakQuorum, "%[1]s is unreachable, so removing %[2]s would break the quorum; "+
+			"%[2]s remains a voter and keeps receiving the cluster state until %[1]s returns; "+
+			"restore %[1]s first, or add another node", away, n.Name())
+		return
+	}
+	if n.Member.Want == model.WantLeaving || len(t.c.Staying) != 3 {
+		return
+	}
+	failover := ""
+	if t.c.State.FailoverMode() == model.FailoverAutomatic {
+		failover = "; automatic failover will be impossible"
+	}
+	t.cost(model.CostWeakQuorum, "without %s the cluster has a single Raft voter and loses quorum if that host fails%s; "+
+		"add another node or a witness first", n.Name(), failover)
+}
+
+// unreachableQuorumVoter returns the name of an unreachable voter that the quorum needs if voter
+// leaves, or "".
+func unreachableQuorumVoter(c *facts.Cluster, voter model.NodeID) string {
+	if c.View.Raft[voter] != model.Voter {
+		return ""
+	}
+	var away []string
+	for id, suffrage := range c.View.Raft {
+		if id != voter && suffrage == model.Voter && !c.View.Nodes[id].Reachable {
+			away = append(away, c.Name(id))
+		}
+	}
+	if len(away) == 0 || len(away) < c.View.Voters()/2 {
+		return ""
+	}
+	return slices.Min(away)
+}

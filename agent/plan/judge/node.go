@@ -1,0 +1,36 @@
+package judge
+
+import (
+	"fmt"
+
+	"ferryman/agent/plan"
+	"ferryman/agent/plan/internal/disruption"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
+)
+
+// checkRollingRestart refuses a restart during a pause, because the restart and its switchover
+// would begin on resume.
+func checkRollingRestart(t *trial) error {
+	if t.c.State.Unmanaged != nil {
+		return refusal("Ferryman is paused; run `ferryman resume` first")
+	}
+	return nil
+}
+
+// checkNodeRequest refuses the restart or reinit of a node if it could not begin now.
+func checkNodeRequest(t *trial) error {
+	m := t.member()
+	// Use the state after the request, which may end a node update that would otherwise block it.
+	err := plan.CheckNodeRequest(t.after, t.request.Kind, m.ID)
+	switch {
+	case err != nil && len(t.c.Nodes) == 1:
+		return fmt.Errorf("%w; to restart the database in place, run `ferryman restart` without naming a node", err)
+	case err != nil, t.request.Kind == model.RequestReinit: // the loss of what the node has is its purpose
+		return err
+	case m.ID == t.c.State.Primary.Node:
+		addDifferences(t, "")
+	}
+	after := facts.New(t.after.State, t.after.View, t.after.Time)
+	return t.addHarms(after, disruption.Action{Kind: disruption.Stop, Node: m.ID, Slot: t.request.Slot, Purpose: disruption.Request})
+}
