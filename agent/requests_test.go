@@ -15,7 +15,7 @@ import (
 func TestLeaderJudgesRequests(t *testing.T) {
 	inLab(t, 74, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()
-		old, dead := l.primary(before), model.Request{Kind: model.RequestFailover, Dead: true}
+		old, dead := l.primary(before), model.Request{Kind: model.RequestFailover, Dead: true, By: "a script"}
 		time.Sleep(time.Minute) // the epoch is no longer new
 		l.requireRefusal(dead, "accepts writes")
 
@@ -46,7 +46,7 @@ func TestLeaderJudgesRequests(t *testing.T) {
 		after := l.replaced(before, time.Minute)
 
 		t.Log("requests arrive after the failover")
-		forced := model.Request{Kind: model.RequestFailover, AcceptLoss: true}
+		forced := model.Request{Kind: model.RequestFailover, AcceptLoss: true, By: "a script"}
 		l.requireRefusal(forced, "only just become")
 		old.boots()
 		l.until("whole again", 5*time.Minute, settled(3))
