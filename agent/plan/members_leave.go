@@ -28,7 +28,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
 	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
-		p.add(awaitStandbyCopy(n))
+		p.add(awaitStandbyCopy(c, n))
 	case c.SinglePrimary && health.HasOnlyDatabase(c, n):
 		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
 			"no primary yet; keep it running until another node has cloned it", n.Name())
@@ -56,10 +56,10 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 // awaitStandbyCopy says why a standby cluster keeps the node n.
-func awaitStandbyCopy(n upgrade.Node) *model.Wait {
+func awaitStandbyCopy(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	return wait("no-primary", n.ID(), "%s cannot be removed yet: it may have WAL that no other node has received from "+
 		"the source cluster", n.Name()).
-		With(remedy.Repair("", "let another node catch up"), remedy.Revoke(n.Name()).To("give that WAL up"))
+		With(remedy.Repair("", "let another node catch up"), revoke(c, n.Name()).To("give that WAL up"))
 }
 
 // whyNotStopped returns why the removal of n may not begin or continue, or "", and the remedy.

@@ -101,7 +101,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 		return adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
 			"replaced until another node is the primary", n.Name(), away))
 	case c.State.Standby != nil && health.HasOnlyDatabase(c, n):
-		return awaitStandbyCopy(n)
+		return awaitStandbyCopy(c, n)
 	case health.HasOnlyDatabase(c, n):
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database",
 			n.Name(), away).With(remedy.BringBack(n.Name()))
@@ -110,7 +110,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 			"replicating from the primary", n.Name(), away).
 			With(remedy.Manual(model.ActionBringBack, n.Name(), "restart the agent on that host"))
 	case whyDeadCopiesMatter(c) != "": // a minimal server may destroy the host
-		return keepDeadNode(n, whyDeadCopiesMatter(c))
+		return keepDeadNode(c, n, whyDeadCopiesMatter(c))
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 // removeDeadNode removes a dead node whose replacement has joined.
 func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, nodes census) {
 	if why, fix := whyDeadNodeStays(c, dead, nodes); why != "" {
-		p.add(keepDeadNode(dead, why).With(fix))
+		p.add(keepDeadNode(c, dead, why).With(fix))
 		return
 	}
 	reason := fmt.Sprintf("the node was unreachable for %s and has been replaced", c.UnreachableFor(dead).Round(time.Second))
@@ -130,9 +130,9 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, nodes cens
 	p.move(model.Transition{Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true, Reason: reason})
 }
 
-func keepDeadNode(n upgrade.Node, why string) *model.Wait {
+func keepDeadNode(c *facts.Cluster, n upgrade.Node, why string) *model.Wait {
 	return wait("swap", n.ID(), "the unreachable node %s will not be removed yet: %s", n.Name(), why).
-		With(remedy.Repair("", "resolve that"), remedy.BringBack(n.Name()), remedy.Revoke(n.Name()).To("give up its data"))
+		With(remedy.Repair("", "resolve that"), remedy.BringBack(n.Name()), revoke(c, n.Name()).To("give up its data"))
 }
 
 // whyDeadCopiesMatter returns why the data of a dead replica may still be needed, or "".

@@ -71,6 +71,14 @@ func rollBack(c *facts.Cluster, r facts.Rollout) model.Remedy {
 	return remedy.Run(model.RequestAbort).To("roll back")
 }
 
+// revoke is empty while an older agent would refuse it.
+func revoke(c *facts.Cluster, node string) model.Remedy {
+	if c.State.Format < model.FormatKeys {
+		return model.Remedy{}
+	}
+	return remedy.Revoke(node)
+}
+
 func discardData(node string) model.Remedy {
 	return remedy.Manual(model.ActionMoveData, node, "stop it and move its data directory away")
 }
