@@ -75,7 +75,7 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 	doc := c.State.Accepted.Document
 	n, _ := c.Node(c.State.Founder)
 	for _, svc := range n.View.Status.Services {
-		if !n.View.Reachable || svc.Traits.Primaries != 1 || !svc.LastKnown().Initialised || !svc.LastKnown().Running {
+		if svc.Traits.Primaries != 1 || !svc.Current().Initialised || !svc.Current().Running {
 			continue
 		}
 		release := doc.Releases[model.ReleaseKey(c.Engine, svc.Selected.Version)]

@@ -167,3 +167,12 @@ func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
 		{"required: the count is kept when the last replica stops", with(model.DurabilityRequired).stopped("n2"), "start n2", ""},
 	})
 }
+
+func TestScalingDownKeepsTheReplicaThatCommitsNeed(t *testing.T) {
+	t.Parallel()
+	x := withDurability(model.DurabilityRequired, 1, 1, "n2", "n3").set(model.NodeSettings{NeverSynchronous: true}, "n2").document(nodes(2))
+	d := plan.Next(x.s, x.v, t0)
+	if !slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Want == model.WantLeaving && m.Node == "n2" }) {
+		t.Errorf("got %s, want the asynchronous n2 to leave; waits: %s", acts(d), waits(d))
+	}
+}

@@ -72,7 +72,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 // accepts no writes. The operator's confirmation is ignored while the agent reports the opposite.
 func (f failover) fenceConfirmed() bool {
 	svc := f.c.PrimaryService()
-	alive := f.c.PrimaryReachable() && svc.Up() && (svc.LastKnown().Writable || facts.MayBeServing(svc.LastKnown()))
+	alive := svc.Up() && (svc.Current().Writable || facts.MayBeServing(svc.Current()))
 	return f.Dead && !alive || slices.ContainsFunc(f.fences, func(st model.Step) bool {
 		return st.Args.Kill && st.Outcome.Done()
 	})

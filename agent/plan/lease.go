@@ -97,7 +97,7 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) 
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s holds its lease "+
 			"and its fencing watchdog (ferryman-guard) enforces that lease%s", n.Name(), upgrade.Detail(problem))
 	}
-	if !c.PrimaryService().LastKnown().Writable || c.Steps.IsBecomingWritable(n.ID()) {
+	if !c.PrimaryService().Current().Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s accepts writes", n.Name())
 	}
 	return nil
@@ -157,7 +157,7 @@ func awaitExtendedLease(c *facts.Cluster, n upgrade.Node, lease model.Lease) *mo
 func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 	for _, n := range c.Serving {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-		in := svc.LastKnown()
+		in := svc.Current()
 		available := ok && !n.Primary && !n.Carried && n.Member.Want == model.WantActive && n.View.Reachable
 		usable := svc.Up() && in.Initialised && !in.Diverged && svc.Unit.Unfit == "" && n.Settings.Promotable()
 		switch {

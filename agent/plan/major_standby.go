@@ -31,7 +31,7 @@ func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 // while its source has another version.
 func (m major) isStrandedStandby(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(m.slotOf(n.ID()))
-	return m.c.State.Standby != nil && n.View.Reachable && svc.LastKnown().Running
+	return m.c.State.Standby != nil && svc.Current().Running
 }
 
 // whyNotReplaced returns why the obsolete data of n must stay for now, or "". In a standby cluster

@@ -151,7 +151,7 @@ func (m major) whyReserveIsHeldBack() string {
 		if listed && !n.View.Reachable && c.UnreachableFor(n) < replicaTimeout {
 			return "the primary may still be waiting for the unreachable replica " + n.Name()
 		}
-		connected = connected || listed || n.View.Reachable && svc.LastKnown().Streaming
+		connected = connected || listed || svc.Current().Streaming
 	}
 	if primary.SyncReplicas > 0 && !connected {
 		return "the primary has no synchronous replica, and holds back its changes from the reserve until it has one"

@@ -1,12 +1,11 @@
 package plan
 
 import (
-	"cmp"
 	"slices"
 
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
-	"ferryman/agent/plan/internal/facts/positions"
 	"ferryman/agent/plan/internal/facts/replication"
 	"ferryman/agent/plan/internal/facts/successor"
 	"ferryman/internal/rules/remedy"
@@ -17,8 +16,8 @@ import (
 // removeMember takes a leaving node out of the cluster: first its roles, then its database, then
 // its vote, and last its membership.
 func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	// A node outside the Raft group cannot read a step, just like one that is unreachable.
-	gone := n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
+	gone := c.IsGone(n)
+	harm := disruption.Harmless(c, disruption.Action{Kind: disruption.Remove, Node: n.ID(), Slot: c.State.Primary.Slot})
 	depart := c.Steps.Attempts(n.ID(), "", model.OpDepart, 0).Last()
 	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc model.ServiceStatus) bool {
 		return !svc.Unit.Active
@@ -34,6 +33,8 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"no primary yet; keep it running until another node has cloned it", n.Name())
 	case n.Leader:
 		transferLeadership(c, p, n)
+	case !harm.Open() && c.SinglePrimary: // admission asks for each service of an engine with roles
+		p.add(harm.Prefixed("%s cannot leave yet: ", n.Name()).Wait(n.ID()))
 	case why != "":
 		p.add(wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why).With(fix))
 	case !gone && !n.View.Reachable && depart == nil && (len(active) > 0 || n.Suffrage != model.Voter):
@@ -65,13 +66,7 @@ func awaitStandbyCopy(c *facts.Cluster, n upgrade.Node) *model.Wait {
 // whyNotStopped returns why the removal of n may not begin or continue, or "", and the remedy.
 // proposed are the steps that the rule has proposed for other leaving nodes.
 func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []model.Step) (why string, fix model.Remedy) {
-	allNeeded := replication.WhyAllCopiesNeeded(c)
-	switch needed := cmp.Or(replication.WhyLastReplica(c, n), whyPlacedNodeStays(c, n)); {
-	case allNeeded != "" && !n.Member.Lost:
-		return allNeeded, fix
-	case positions.PrimaryLacksDataOf(c, n):
-		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
-			"the removal continues once the primary has those data", fix
+	switch needed := whyPlacedNodeStays(c, n); {
 	case gone:
 		return whyAbsentNodeStays(c, n)
 	case needed != "":
@@ -111,16 +106,11 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []model.Step) bo
 }
 
 func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
-	switch {
-	case len(svc.LastKnown().Blockers) > 0:
-		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s; "+
-			"resolve that on its host",
-			n.Name(), svc.LastKnown().Blockers[0])
-	case svc.Traits.Can(model.OpDrain) && !svc.LastKnown().Drained:
-		p.attempt(c, model.Step{Op: model.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
-	default:
-		p.attempt(c, model.Step{Op: model.OpStop, Node: n.ID(), Service: svc.Slot}, 0)
+	st := model.Step{Op: model.OpStop, Node: n.ID(), Service: svc.Slot}
+	if svc.Traits.Can(model.OpDrain) && !svc.Current().Drained {
+		st.Op = model.OpDrain
 	}
+	p.attempt(c, st, 0)
 }
 
 func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {

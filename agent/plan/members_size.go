@@ -223,7 +223,7 @@ func shrink(c *facts.Cluster, p *proposal, hosts []upgrade.Node) {
 func compareForRemoval(c *facts.Cluster, a, b upgrade.Node) int {
 	weight := func(n upgrade.Node) []int {
 		importance, _ := topology.ImportanceOf(c, n)
-		return []int{int(importance), layout.Number(n.Primary), layout.Number(n.Leader)}
+		return []int{int(importance), layout.Number(n.Primary), layout.Number(replication.IsNeededForCommits(c, n)), layout.Number(n.Leader)}
 	}
 	return cmp.Or(slices.Compare(weight(a), weight(b)),
 		b.Member.Joined.Compare(a.Member.Joined), cmp.Compare(b.Name(), a.Name()))

@@ -130,7 +130,7 @@ func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r model
 func nextRequestStep(c *facts.Cluster, n upgrade.Node, r model.NodeRequest) model.Step {
 	svc, _ := n.View.Status.Service(n.Slot)
 	untried := func(op model.Op) bool { return c.Steps.LastClosed(n.ID(), n.Slot, op, r.FirstStep) == nil }
-	prepares := func(op model.Op) bool { return svc.LastKnown().Healthy && svc.Traits.Can(op) && untried(op) }
+	prepares := func(op model.Op) bool { return svc.Current().Healthy && svc.Traits.Can(op) && untried(op) }
 	st := model.Step{Node: n.ID(), Service: n.Slot, Args: targetArgs(c, svc.Selected)}
 	switch {
 	case svc.Up() && !svc.LastKnown().Running && untried(model.OpStop):

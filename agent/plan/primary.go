@@ -85,8 +85,8 @@ func awaitStrayFence(c *facts.Cluster) *model.Wait {
 // one that its engine cannot fence.
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 	for n, svc := range facts.Services(c.Nodes) {
-		if n.Primary || !n.View.Reachable || health.WasFencedBySwitchover(c, n.ID()) ||
-			!svc.LastKnown().Writable || svc.Traits.Primaries != 1 {
+		if n.Primary || health.WasFencedBySwitchover(c, n.ID()) ||
+			!svc.Current().Writable || svc.Traits.Primaries != 1 {
 			continue
 		}
 		p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
@@ -105,8 +105,8 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 // A primary can start a history by itself, as Redis does when its first replica connects, and only
 // a replica on a committed history may be promoted.
 func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	primary, in := c.State.Primary, c.PrimaryService().LastKnown()
-	serving := n.View.Reachable && in.Running && in.Writable && in.Epoch == primary.Epoch
+	primary, in := c.State.Primary, c.PrimaryService().Current()
+	serving := in.Running && in.Writable && in.Epoch == primary.Epoch
 	if serving && in.History != "" && in.History != primary.History && !c.Steps.IsBecomingWritable(n.ID()) {
 		p.move(model.Transition{Kind: model.MoveHistory, Node: n.ID(), Epoch: primary.Epoch, History: in.History})
 	}
@@ -117,7 +117,7 @@ func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
 	cause := svc.LastKnown().Refuses
-	if !n.View.Reachable || !svc.LastKnown().Writable || cause == "" {
+	if !svc.Current().Writable || cause == "" {
 		return
 	}
 	report := func(outlook string, remedies ...model.Remedy) {

@@ -242,10 +242,10 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *m
 func missingTier(c *facts.Cluster, svc model.ServiceStatus) string {
 	for _, tier := range c.Tiers[:max(0, slices.Index(c.Tiers, svc.Tier))] {
 		exists, running := false, false
-		for n, other := range facts.Services(c.Nodes) {
+		for _, other := range facts.Services(c.Nodes) {
 			if other.Tier == tier {
 				exists = true
-				running = running || n.View.Reachable && other.Up() && other.LastKnown().Running
+				running = running || other.Up() && other.Current().Running
 			}
 		}
 		if exists && !running {

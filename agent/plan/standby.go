@@ -90,7 +90,7 @@ func runStandby(c *facts.Cluster, p *proposal) {
 func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
 	for n, svc := range facts.Services(c.Nodes) {
 		// A report from the former primary can be older than its fence.
-		if in := svc.LastKnown(); n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
+		if in := svc.Current(); in.Writable && in.Epoch == c.State.Standby.Epoch {
 			p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
 			p.attempt(c, model.Step{
 				Op: model.OpFence, Node: n.ID(), Service: svc.Slot, Args: model.Args{Epoch: in.Epoch},

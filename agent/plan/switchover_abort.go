@@ -27,7 +27,7 @@ func (sw switchover) unfence(p *proposal) {
 func (sw switchover) restore(p *proposal) {
 	c, svc := sw.c, sw.c.PrimaryService()
 	switch expected := positions.ExpectedReplica(c); {
-	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.LastKnown().Writable:
+	case sw.from.ID() == "" || !svc.Traits.FenceStops || svc.Current().Writable:
 		endSwitchover(p)
 	case !sw.from.View.Reachable:
 		sw.awaitOldPrimary(p)

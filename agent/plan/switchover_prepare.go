@@ -17,7 +17,7 @@ import (
 func (sw switchover) prepare(p *proposal) {
 	c := sw.c
 	// Commits may be blocked too, and an open switchover holds off the remedies for that.
-	if in := c.PrimaryService().LastKnown(); in.Writable && in.Refuses == "" && sw.to.View.Stalled() && !sw.to.Carried {
+	if in := c.PrimaryService().Current(); in.Writable && in.Refuses == "" && sw.to.View.Stalled() && !sw.to.Carried {
 		abortSwitchover(p, "the candidate "+sw.to.Name()+" is not receiving the primary's writes; check its "+
 			"replication and the network between the two hosts")
 		return
@@ -91,7 +91,7 @@ func (sw switchover) awaitsConnections() bool {
 // the preflight that has yet to succeed. It returns none of them if the check has passed.
 func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, preflight *model.Step) {
 	c := sw.c
-	if !c.PrimaryService().LastKnown().Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
+	if !c.PrimaryService().Current().Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
 		return "", nil, nil
 	}
 	urgent := c.PrimaryService().LastKnown().Refuses != "" && c.State.Format >= model.FormatControls
@@ -108,7 +108,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, pref
 // awaitReplication returns a wait if the candidate is behind the primary, and has received nothing
 // since its preflight reported checked. A connection that was just cut still shows as streaming.
 func (sw switchover) awaitReplication(checked model.Place) *model.Wait {
-	primary, in := sw.c.PrimaryService().LastKnown(), sw.c.ServiceOn(sw.to).LastKnown()
+	primary, in := sw.c.PrimaryService().Current(), sw.c.ServiceOn(sw.to).Current()
 	if sw.c.Steps.ComparePlaces(checked, primary.Place()) != ancestry.Behind ||
 		in.Position > checked.Position || primary.Refuses != "" {
 		return nil

@@ -61,7 +61,7 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bo
 	updating, serving := false, false
 	for o, peer := range facts.Services(c.Nodes) {
 		updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
-		serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.LastKnown().Healthy
+		serving = serving || peer.Tier == svc.Tier && peer.Current().Healthy
 	}
 	return updating && !serving && (!c.HasRoles() || topology.DatabaseDown(c)) && keepsFailing(c, n, svc)
 }

@@ -203,7 +203,7 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 // empty is not protected.
 func recordCreation(c *facts.Cluster, p *proposal) {
 	anyUp := c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Healthy() && (s.Traits.Grouped || s.Status.LastKnown().Writable)
+		return s.Healthy() && (s.Traits.Grouped || s.Status.Current().Writable)
 	})
 	if anyUp && !c.State.Topology.Created {
 		d := draft(c)

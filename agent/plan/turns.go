@@ -188,7 +188,7 @@ func (t turn) prepare(p *proposal) {
 	voters, votes := c.View.Voters(), n.Suffrage == model.Voter
 	leavesSyncSet := c.State.Primary.SyncReplicas > 0 && !n.Settings.Synchronous() && c.State.Settings(n.ID()).Synchronous()
 	primary := c.PrimaryService()
-	switchesOver := n.Primary && !t.InPlace && canSwitch && primary.LastKnown().Writable
+	switchesOver := n.Primary && !t.InPlace && canSwitch && primary.Current().Writable
 	// A preflight updates what a switchover would lose, which the status has from minutes ago.
 	check := onService(c, model.OpPreflight, n.ID(), primary.Slot, primary.Selected)
 	switch step, hasStep := t.nextServiceStep(); {
@@ -227,7 +227,7 @@ func (t turn) nextServiceStep() (model.Step, bool) {
 		return onService(c, model.OpStop, n.ID(), member.Slot, member.Status.Selected), true
 	}
 	for _, svc := range n.View.Status.Services {
-		if svc.Traits.Can(model.OpDrain) && svc.LastKnown().Healthy && !svc.LastKnown().Drained && !n.Primary && staysDrained(c, n) {
+		if svc.Traits.Can(model.OpDrain) && svc.Current().Healthy && !svc.Current().Drained && !n.Primary && staysDrained(c, n) {
 			return onService(c, model.OpDrain, n.ID(), svc.Slot, svc.Selected), true
 		}
 	}
@@ -239,7 +239,7 @@ func (t turn) nextServiceStep() (model.Step, bool) {
 func staysDrained(c *facts.Cluster, n upgrade.Node) bool {
 	return n.InTurn && !n.Primary && facts.AnyService(n, func(svc model.ServiceStatus) bool {
 		for o, other := range facts.Services(c.Serving) {
-			if o.ID() != n.ID() && other.Tier == svc.Tier && svc.Traits.Can(model.OpDrain) && o.View.Reachable && other.LastKnown().Healthy {
+			if o.ID() != n.ID() && other.Tier == svc.Tier && svc.Traits.Can(model.OpDrain) && other.Current().Healthy {
 				own, _ := c.PlacedAt(n.ID(), svc.Slot)
 				return topology.WhyClientsMustStay(c, own) == ""
 			}

@@ -182,7 +182,7 @@ func (t turn) checkBudget() upgrade.Gate {
 		return upgrade.Closed("switchover-candidate", "no replica is ready to take over from the primary: %s", why).
 			With(findReplica, switchOverAnyway(c))
 	}
-	if switchesOver && !c.PrimaryService().LastKnown().Writable {
+	if switchesOver && !c.PrimaryService().Current().Writable {
 		return upgrade.Closed("switchover-candidate", "the primary accepts no writes, so it cannot switch over").
 			With(remedy.Repair(n.Name(), "repair it"))
 	}
@@ -204,7 +204,7 @@ func (t turn) whyNotBack() string {
 		return n.Down
 	case !n.View.CaughtUp:
 		return "its agent has not caught up with the Raft log"
-	case slices.ContainsFunc(actual, func(svc model.ServiceStatus) bool { return !svc.Spare && !svc.LastKnown().Running }):
+	case slices.ContainsFunc(actual, func(svc model.ServiceStatus) bool { return !svc.Spare && !svc.Current().Running }):
 		return "its database is not running"
 	case facts.AnyService(n, func(svc model.ServiceStatus) bool { return svc.LastKnown().Drained }):
 		return "it takes no clients yet"

@@ -25,8 +25,8 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Nodes {
 		for _, declared := range n.Member.Services {
 			svc, _ := n.View.Status.Service(declared.Slot)
-			if n.View.Reachable && n.Suffrage != "" && svc.LastKnown().Running && svc.Traits.Can(model.OpUpkeep) {
-				for _, task := range svc.LastKnown().Upkeep {
+			if n.Suffrage != "" && svc.Current().Running && svc.Traits.Can(model.OpUpkeep) {
+				for _, task := range svc.Current().Upkeep {
 					proposeUpkeep(c, p, n, svc, task)
 				}
 			}

@@ -20,7 +20,7 @@ func checkLeave(t *trial) error {
 	if c.State.Major.IsReserve(n.ID()) {
 		t.cost(model.CostLostReserve, "%s is the reserve of a major upgrade, which cannot be undone without it", n.Name())
 	}
-	if isNeededForCommits(c, n) {
+	if replication.IsNeededForCommits(c, n) {
 		t.cost(model.CostBlockedCommits, "without %s, commits will block, because too few synchronous replicas remain "+
 			"for database.durability required; add a node first, or lower database.durability", n.Name())
 	}
@@ -29,19 +29,6 @@ func checkLeave(t *trial) error {
 		t.request.Consent = model.ConsentTo(model.CostKinds()...)
 	}
 	return nil
-}
-
-// isNeededForCommits reports whether n takes part in commits, and the other nodes are too few for a
-// primary and its synchronous replicas.
-func isNeededForCommits(c *facts.Cluster, n upgrade.Node) bool {
-	if c.State.Accepted == nil || c.State.Primary.Epoch == 0 || n.Member.Want == model.WantLeaving {
-		return false
-	}
-	counts := func(o upgrade.Node) bool { return o.Primary || o.Settings.Synchronous() }
-	need := c.State.Accepted.Document.Database.Guarantees()
-	// Until the primary has reported, assume that n is connected.
-	connected := n.Primary || replication.IsConnected(c, n) || !c.View.Nodes[c.State.Primary.Node].Known
-	return need > 0 && counts(n) && len(n.Member.Services) > 0 && connected && facts.Tally(c.Serving, counts) == need+1
 }
 
 // addQuorumCost adds the effect of the removal of n on the quorum. With fewer than three nodes,

@@ -140,7 +140,7 @@ func addInterruptions(t *trial, to model.Member) {
 			t.cost(model.CostInterruptedClone, "%s is being cloned from the primary, or is about to be; a switchover "+
 				"can interrupt the clone, which then starts over; wait until `ferryman status` shows "+
 				"the node as healthy", n.Name())
-		case !n.Primary && n.ID() != to.ID && c.ServiceOn(n).LastKnown().Streaming && c.State.Settings(n.ID()).Synchronous():
+		case !n.Primary && n.ID() != to.ID && c.ServiceOn(n).Current().Streaming && c.State.Settings(n.ID()).Synchronous():
 			spare++
 		}
 	}

@@ -77,6 +77,9 @@ func OfStep(c *facts.Cluster, st model.Step) (a Action, ok bool) {
 		a.Kind = Regroup
 	case st.Op == model.OpClone, st.Op == model.OpRewind:
 		a.Kind = Wipe
+	case st.Op == model.OpDepart && c.SinglePrimary:
+		a.Kind, a.Slot = Remove, s.Primary.Slot
+		return a, true
 	case !stops:
 		return a, false
 	case s.Members[st.Node].Want == model.WantLeaving, c.HasRoles() && (!isPlaced || placed.Stage == model.StageLeaving):

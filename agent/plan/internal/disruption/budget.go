@@ -98,8 +98,8 @@ func (b *Budget) Admit(a Action) upgrade.Gate {
 	switch a.Kind {
 	case Switchover, Shutdown: // the fence is judged later; a shutdown leaves nothing available
 		return upgrade.Gate{}
-	case Wipe:
-		if a.Purpose == Repair && !a.stops { // the service is being repaired, and so is down already
+	case Wipe, Remove:
+		if a.Purpose == Repair && !a.stops { // the service is out of use already
 			return upgrade.Gate{}
 		}
 	case Regroup:

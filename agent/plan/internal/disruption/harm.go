@@ -91,7 +91,7 @@ func StandingBlockers(in model.Instance) []string {
 func CanRestart(c *facts.Cluster, a Action, n upgrade.Node, svc model.ServiceStatus) upgrade.Gate {
 	var why string
 	switch in := svc.LastKnown(); {
-	case !a.concerns(svc), a.Kind == Remove && svc.Unit.Other == "", a.Kind == Wipe && a.Purpose == Repair:
+	case !a.concerns(svc), a.Kind == Remove, a.Kind == Wipe && a.Purpose == Repair:
 	case svc.Unit.Other != "":
 		return upgrade.Closed("other-process", "Ferryman does not control the database process on %s%s",
 			n.Name(), upgrade.Detail(svc.Unit.Unfit))
@@ -125,6 +125,8 @@ func checkCopies(c *facts.Cluster, a Action, n upgrade.Node) upgrade.Gate {
 	case a.Kind == Host && placed.Traits.Grouped && c.State.Topology.Replicas == 1:
 		return upgrade.Closed("group", "%s has the only copy of its data", placed.Name()).
 			With(remedy.Set("stopped", "true", "publish `stopped: true`, and work on the hosts while the cluster is stopped"))
+	case a.Kind == Remove:
+		return checkRemoval(c, n)
 	case !c.SinglePrimary || n.Primary || len(n.Member.Services) == 0 || c.State.Standby != nil || a.Kind == Shutdown:
 	case positions.IsAheadOfPrimary(c, n):
 		return upgrade.Closed("no-primary", "%s has writes that the restarted primary lacks, and could lose them", n.Name()).
@@ -132,10 +134,25 @@ func checkCopies(c *facts.Cluster, a Action, n upgrade.Node) upgrade.Gate {
 	case a.Kind == Wipe && a.Purpose == Request && !c.PrimaryService().Current().Writable:
 		return upgrade.Closed("no-primary", "the primary is not accepting writes, so the data on %s may be needed for a failover",
 			n.Name()).With(fixPrimary)
-	case a.Kind == Host, a.Kind == Remove:
+	case a.Kind == Host:
 		if why := replication.WhyAllCopiesNeeded(c); why != "" {
 			return upgrade.Closed("budget", "%s", why).With(fixPrimary)
 		}
+	}
+	return upgrade.Gate{}
+}
+
+// checkRemoval returns whether the cluster can do without the database of n permanently.
+func checkRemoval(c *facts.Cluster, n upgrade.Node) upgrade.Gate {
+	switch allNeeded := replication.WhyAllCopiesNeeded(c); {
+	case allNeeded != "" && !n.Member.Lost:
+		return upgrade.Closed("leave", "%s", allNeeded)
+	case positions.PrimaryLacksDataOf(c, n):
+		return upgrade.Closed("leave", "the primary %s restarted with less data than this node has; the removal "+
+			"continues once the primary has those data", c.PrimaryName())
+	case c.IsGone(n):
+	case replication.WhyLastReplica(c, n) != "":
+		return upgrade.Closed("leave", "%s", replication.WhyLastReplica(c, n))
 	}
 	return upgrade.Gate{}
 }

@@ -103,6 +103,12 @@ func (c *Cluster) IsDeparting(n upgrade.Node) bool {
 		(n.Member.Lost || n.Suffrage == "" || len(c.Steps.Attempts(n.ID(), "", model.OpDepart, 0)) > 0)
 }
 
+// IsGone reports whether n can take no part in its removal. A node outside the Raft group cannot
+// read a step, just like one that is unreachable.
+func (c *Cluster) IsGone(n upgrade.Node) bool {
+	return n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
+}
+
 // IsDead reports whether n is overdue, and is neither away on purpose nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
 	return n.Member.Want == model.WantActive && c.IsOverdue(n) && !c.isExpectedBack(n)

@@ -30,10 +30,10 @@ type Placed struct {
 func (p Placed) Name() string { return fmt.Sprintf("%s node %d on %s", p.Role, p.ID, p.Host) }
 
 // Healthy reports whether the service is known to do its work.
-func (p Placed) Healthy() bool { return p.IsRunning() && p.Status.Up() && p.Status.LastKnown().Healthy }
+func (p Placed) Healthy() bool { return p.IsRunning() && p.Status.Up() && p.Status.Current().Healthy }
 
 // IsRunning reports whether the service is known to respond.
-func (p Placed) IsRunning() bool { return p.Observed && p.Status.LastKnown().Running }
+func (p Placed) IsRunning() bool { return p.Observed && p.Status.Current().Running }
 
 // IsStopped reports whether the service is known to have no process.
 func (p Placed) IsStopped() bool {

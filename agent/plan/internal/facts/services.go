@@ -64,7 +64,7 @@ func (c *Cluster) ServiceOn(n upgrade.Node) model.ServiceStatus {
 // the report is current: n is reachable, and the instance is running and has loaded its data.
 func (c *Cluster) LiveInstance(n upgrade.Node) (in model.Instance, live bool) {
 	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
-	return svc.LastKnown(), ok && n.View.Reachable && svc.LastKnown().Running && !IsLoading(svc.LastKnown())
+	return svc.LastKnown(), ok && svc.Current().Running && !IsLoading(svc.LastKnown())
 }
 
 // PrimaryService returns the last reported status of the recorded primary's service.

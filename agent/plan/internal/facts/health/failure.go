@@ -31,7 +31,7 @@ func LeaseExpiry(c *facts.Cluster) string {
 // connect to the primary, as with a wrong password, because a new primary would fare no better.
 func PrimaryIsolation(c *facts.Cluster) string {
 	primary := c.PrimaryService()
-	if in := primary.LastKnown(); !c.PrimaryReachable() || !in.Running || !in.Writable || c.State.Accepted == nil {
+	if in := primary.Current(); !in.Running || !in.Writable || c.State.Accepted == nil {
 		return ""
 	}
 	silence := min(model.Report{State: c.State, View: c.View}.ReplicaSilence(primary), c.Elapsed(c.State.Primary.Since))

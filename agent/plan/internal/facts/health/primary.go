@@ -12,9 +12,8 @@ import (
 
 // PrimaryHealthy reports whether the primary is seen to be writable and is not being replaced.
 func PrimaryHealthy(c *facts.Cluster) bool {
-	in := c.PrimaryService().LastKnown()
-	return c.PrimaryReachable() && RoleChange(c) == "" &&
-		in.Running && in.Writable && in.Unobservable == "" && in.Refuses == ""
+	in := c.PrimaryService().Current()
+	return RoleChange(c) == "" && in.Running && in.Writable && in.Unobservable == "" && in.Refuses == ""
 }
 
 // PrimaryUnhealthyFor returns how long this leader has seen the primary be unhealthy.
@@ -52,7 +51,7 @@ func RoleChangeBeforeUpdates(c *facts.Cluster) string {
 	mayServe := func(n upgrade.Node) bool {
 		svc := c.ServiceOn(n)
 		restarts, _ := CrashLoop(c, n.ID(), svc)
-		hasData := n.View.Reachable && svc.LastKnown().Initialised || !n.View.Reachable && n.Primary
+		hasData := svc.Current().Initialised || !n.View.Reachable && n.Primary
 		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, model.OpStart) &&
 			c.Elapsed(n.View.DownSince) >= facts.StallAfter
 		return hasData && restarts < facts.MaxAttempts && !cannotStart

@@ -106,8 +106,8 @@ func IsCaughtUp(c *facts.Cluster, n upgrade.Node) bool {
 	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
 		needed = w.Previous
 	}
-	in := c.ServiceOn(n).LastKnown()
-	return !n.Primary && n.View.Reachable && in.Streaming && in.History == primary.History && in.Position >= needed
+	in := c.ServiceOn(n).Current()
+	return !n.Primary && in.Streaming && in.History == primary.History && in.Position >= needed
 }
 
 // isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
@@ -149,7 +149,7 @@ func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
 		switch {
 		case other.Primary:
-		case ok && other.View.Reachable && svc.LastKnown().Streaming &&
+		case ok && svc.Current().Streaming &&
 			upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
 			return ""
 		case why == "":
@@ -158,6 +158,19 @@ func WhyLastReplica(c *facts.Cluster, n upgrade.Node) (why string) {
 		}
 	}
 	return why
+}
+
+// IsNeededForCommits reports whether n takes part in commits, and the other nodes are too few for a
+// primary and its synchronous replicas.
+func IsNeededForCommits(c *facts.Cluster, n upgrade.Node) bool {
+	if c.State.Accepted == nil || c.State.Primary.Epoch == 0 || n.Member.Want == model.WantLeaving {
+		return false
+	}
+	counts := func(o upgrade.Node) bool { return o.Primary || o.Settings.Synchronous() }
+	need := c.State.Accepted.Document.Database.Guarantees()
+	// Until the primary has reported, assume that n is connected.
+	connected := n.Primary || IsConnected(c, n) || !c.View.Nodes[c.State.Primary.Node].Known
+	return need > 0 && counts(n) && len(n.Member.Services) > 0 && connected && facts.Tally(c.Serving, counts) == need+1
 }
 
 // WhyCopyNeeded returns why n, whose database is down, may not be removed yet, or "". It may have

@@ -27,7 +27,9 @@ type Host struct {
 
 // ServerHasHosts reports whether the API server has hosts, and destroys only those that it is told
 // to.
-func ServerHasHosts(c *facts.Cluster) bool { return !c.View.Hosts.Minimal && len(c.View.Hosts.Names) > 0 }
+func ServerHasHosts(c *facts.Cluster) bool {
+	return !c.View.Hosts.Minimal && len(c.View.Hosts.Names) > 0
+}
 
 // Hosts returns the hosts of former members that are kept, are listed, or have yet to be removed.
 // Where the state has no record, as before model.FormatRetiredHosts, it relies on the events.

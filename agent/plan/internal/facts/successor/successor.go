@@ -66,7 +66,7 @@ func ForRequest(c *facts.Cluster, named model.NodeID, consent model.Consent) (mo
 	switch {
 	case health.RoleChange(c) != "":
 		return "", "a " + health.RoleChange(c) + " is in progress"
-	case !c.PrimaryReachable() || !primary.LastKnown().Writable:
+	case !primary.Current().Writable:
 		return "", "the primary is unreachable or not accepting writes"
 	case named != "" && !member:
 		return "", "the switchover candidate has left the cluster"

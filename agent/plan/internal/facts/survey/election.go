@@ -208,7 +208,7 @@ func (e Election) promotedByHand(h model.Held) string {
 func (e Election) isReloading(n upgrade.Node, h model.Held) bool {
 	svc := e.c.ServiceOn(n)
 	return h.History != "" && len(h.Blockers) == 0 && !svc.Traits.TellsDown &&
-		n.View.Reachable && svc.LastKnown().Running && facts.IsLoading(svc.LastKnown())
+		svc.Current().Running && facts.IsLoading(svc.LastKnown())
 }
 
 // MayWinAfterReload reports whether n might beat best once it has loaded its data again.

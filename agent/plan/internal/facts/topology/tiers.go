@@ -69,9 +69,9 @@ func UnknownGroup(c *facts.Cluster, n upgrade.Node, others []upgrade.Node) strin
 		return ""
 	}
 	grouped, firstTierUp := map[string]bool{}, false
-	for node, svc := range facts.Services(c.Nodes) {
+	for _, svc := range facts.Services(c.Nodes) {
 		grouped[svc.Tier] = grouped[svc.Tier] || svc.LastKnown().Group != ""
-		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.LastKnown().Healthy
+		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && svc.Current().Healthy
 	}
 	for _, own := range n.Member.Services {
 		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {

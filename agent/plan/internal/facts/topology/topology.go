@@ -131,7 +131,7 @@ func WhyClientsMustStay(c *facts.Cluster, p facts.Placed) (why string) {
 		return ""
 	}
 	for _, o := range c.Placed {
-		switch in := o.Status.LastKnown(); {
+		switch in := o.Status.Current(); {
 		case o.ID == p.ID || o.Role != p.Role || !o.Runs() || !o.Healthy():
 		case in.ReadOnly == "" && (in.Saturated == "" || own.Saturated != "" || own.Drained):
 			return ""
