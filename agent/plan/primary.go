@@ -127,8 +127,11 @@ func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !ok:
 		report("no replica can replace it: "+why, remedy.FixCause(n.Name()))
 	case !c.LeaseEnforced() || !c.AutomaticFailover():
-		report("failover is manual", remedy.FixCause(n.Name()), remedy.RunFor(model.RequestSwitchover, to.Name()),
-			remedy.ForceFailover(to.Name()).If("that fails"))
+		force := remedy.ForceFailover(to.Name())
+		if c.State.Format < model.FormatOperations { // an older leader does not kill the primary
+			force = remedy.ReplacePrimary(n.Name(), to.Name())
+		}
+		report("failover is manual", remedy.FixCause(n.Name()), remedy.RunFor(model.RequestSwitchover, to.Name()), force.If("that fails"))
 	case health.PrimaryUnhealthyFor(c) < 2*c.State.Primary.Lease.Length.Std(), successor.SwitchoverJustFailed(c, n.ID(), to.ID()):
 		report("if this continues, Ferryman will switch over to " + to.Name())
 	default:

@@ -40,9 +40,13 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	restore, traits := newRestore(c), backupTraits(c)
 	preview := RestorePreview{Target: restore.Target}
 	workers, b := restore.workers(), r.State.BackupSet(restore.Second)
+	primary, _ := c.Node(c.State.Primary.Node)
 	switch {
 	case len(workers) == 0:
 		return preview, refusal("no suitable node can restore backups now; see `ferryman status`")
+	case b.Listed.IsZero() && c.State.Primary.Epoch > 0 && runsWithoutDatabase(primary):
+		// The catalog is not read without a database, as when a bootstrap has lost its data.
+		return RestorePreview{Target: restore.Target, Node: workers[0].ID()}, nil
 	case b.Listed.IsZero():
 		return preview, refusal("the cluster has not been able to read its backup repository yet; see `ferryman status`")
 	}

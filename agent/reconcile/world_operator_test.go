@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/agent/state"
+	"ferryman/agent/plan/judge"
 	"ferryman/model"
 )
 
@@ -31,7 +31,7 @@ type offerKey struct {
 // offer records an alternative for as long as a wait keeps offering it.
 type offer struct {
 	since, last time.Time // when it was first and last offered
-	checked     bool      // its request was tried on a copy of the state
+	checked     bool      // its request was judged
 	noticed     time.Time // when the operator first saw it, or last followed it
 	followed    int
 }
@@ -85,7 +85,7 @@ func (w *world) checkRemedies() {
 
 func (w *world) requireAdmitted(x model.Wait, r model.Request) {
 	r.By = "an operator"
-	if _, _, err := state.Apply(w.state, state.Command{At: w.now, Request: &r}); err != nil {
+	if err := judge.Request(w.state, w.view, w.now, r).Err(); err != nil {
 		w.violated("remedy", "wait %s advises a request that is refused (%v): %s", x.Code, err, x.Reason)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"ferryman/agent/plan"
+	"ferryman/agent/plan/judge"
 	"ferryman/agent/state"
 	"ferryman/model"
 )
@@ -177,7 +178,10 @@ func (c *cluster) takeAll(actions []model.Action) error {
 		changed := false
 		switch a.Kind {
 		case model.ActionRequest:
-			if err := c.send(a.Request); err != nil {
+			if a.Request.Node == model.AnyNode {
+				a.Request.Node = string(names[c.bestReplica()])
+			}
+			if err := cmp.Or(judge.Request(c.state, c.view, c.now, a.Request).Err(), c.send(a.Request)); err != nil {
 				return err
 			}
 			changed = true

@@ -86,7 +86,7 @@ func TestCheckRunsTheRolloutsPreflights(t *testing.T) {
 		"unreachable":                            {version("3", func(r *model.Report, _ *model.Document) { delete(r.View.Nodes, "n2") }), "on n2 was not made: its agent is unreachable"},
 		"missing unit": {version("3", func(r *model.Report, _ *model.Document) {
 			r.View.Nodes["n2"].Status.Services[0].Unit.Missing = "no unit"
-		}), "blocked: n2 is not ready for version 3: no unit"},
+		}), "blocked: n2 is not ready for version 3: the database on n2 could not be started again: no unit"},
 		"busy node": {version("3", func(r *model.Report, _ *model.Document) { r.View.Self, r.View.Raft["n2"] = "n2", model.Voter }),
 			"not checked: the preflight check on n2 was not made: operation stage on n2 is waiting"},
 		"stopped server": {version("3", func(r *model.Report, _ *model.Document) {
