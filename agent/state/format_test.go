@@ -106,15 +106,17 @@ func TestFormatMatchesItsGoldenFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The constants are listed by source file, and their order means nothing.
-	canonical := func(text string) string {
-		structs, constants, _ := strings.Cut(text, "\nwords\n")
-		return structs + strings.Join(slices.Sorted(strings.Lines(constants)), "")
-	}
 	if canonical(got) != canonical(string(want)) {
 		t.Errorf("the fields or constants of commands or the state differ from %s, so older agents cannot read them. Raise state.Format, write the file of the new format, "+
 			"use new fields only if State.Format allows them, and omit them when empty (omitempty, omitzero), because older agents stop at an unknown field. The current format is:\n%s", file, got)
 	}
+}
+
+// canonical sorts the constants in a format's description. They are listed by source file, and
+// their order means nothing.
+func canonical(text string) string {
+	structs, constants, _ := strings.Cut(text, "\nwords\n")
+	return structs + "\n" + strings.Join(slices.Sorted(strings.Lines(constants)), "")
 }
 
 // Each format keeps every field of the previous one, so that data from older agents stays readable.
@@ -129,8 +131,8 @@ func TestEachFormatIncludesThePreviousOne(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		rest := strings.Split(string(after), "\n")
-		for line := range strings.Lines(string(before)) {
+		rest := strings.Split(canonical(string(after)), "\n")
+		for line := range strings.Lines(canonical(string(before))) {
 			i := slices.Index(rest, strings.TrimSuffix(line, "\n"))
 			if i < 0 {
 				t.Fatalf("format %d has no %q, or has it elsewhere than format %d", format+1, strings.TrimSpace(line), format)
