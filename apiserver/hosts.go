@@ -142,7 +142,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest, last *receive
 	uncounted := slices.Clone(lost)
 	if r.Checked {
 		h.memory.Postponed = nil // this leader decides for itself
-	} else if r.Term != 0 && last.readable && !static {
+	} else if r.Term != 0 && len(last.packed) > 0 && !static { // every leader sends reports
 		var retired []string
 		remove, lost, retired = h.postponeUnsafe(remove, lost, last)
 		uncounted = append(uncounted, retired...)

@@ -346,8 +346,6 @@ type Member struct {
 	Foreign bool `json:"foreign,omitempty"`
 	// Crashed is the last Instance.Crashed that an event has reported. It requires FormatHosts.
 	Crashed time.Time `json:"crashed,omitzero"`
-	// Consent is that of the latest request for the node to leave. It requires FormatConsents.
-	Consent Consent `json:"consent,omitempty"`
 }
 
 // Want is a member's intended membership state.

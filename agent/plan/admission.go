@@ -106,7 +106,7 @@ func (a *admission) admitMove(move model.Transition) *model.Wait {
 	}
 	for _, action := range disruption.OfMove(a.c, move) {
 		if gate := disruption.Harmless(a.c, action); !gate.Open() {
-			return gate.Prefixed("%s is waiting: ", move.Kind).Wait(action.Node)
+			return gate.Prefixed("%s is waiting: ", action.Kind).Wait(action.Node)
 		}
 	}
 	if move.Kind == model.MoveBeginSwitchover {

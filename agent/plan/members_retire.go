@@ -156,7 +156,7 @@ func isRetiring(c *facts.Cluster, n upgrade.Node) bool {
 // reportUnremovedHosts reports the hosts that only an operator can have removed.
 func reportUnremovedHosts(c *facts.Cluster, p *proposal) {
 	reportKept := func(h model.RetiredHost) {
-		release := remedy.RunFor(model.RequestReleaseHost, h.Name).To("give them up")
+		release := remedy.RunFor(model.RequestReleaseHost, h.Name).To("discard those writes")
 		if c.State.Format < model.FormatRetiredHosts {
 			release = remedy.Publish("agent.version", "upgrade all agents").Then(release)
 		}

@@ -125,7 +125,7 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, nodes cens
 	// Older state formats have no event of its own for a kept host.
 	if host := (model.RetiredHost{Name: dead.Name(), Kept: retired.WhyKept(c, dead.ID())}); host.Kept != "" &&
 		retired.ServerHasHosts(c) && c.State.Format < model.FormatRetiredHosts {
-		reason += "; " + host.WhyKept() + upgradeAgents.Then(remedy.RunFor(model.RequestReleaseHost, host.Name)).To("give them up").String()
+		reason += "; " + host.WhyKept() + upgradeAgents.Then(remedy.RunFor(model.RequestReleaseHost, host.Name)).To("discard those writes").String()
 	}
 	p.move(model.Transition{Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true, Reason: reason})
 }

@@ -291,3 +291,10 @@ func withoutProvisioner(x *sit, before time.Duration) *sit {
 
 // hostsStableFor sets how long the API server's list of hosts has been unchanged.
 func (x *sit) hostsStableFor(stable time.Duration) *sit { x.v.Hosts.Stable = t0.Add(-stable); return x }
+
+func TestOneTimeoutDoesNotLiftTheBlockersOfALeavingNode(t *testing.T) {
+	t.Parallel()
+	x := calm(4).document(nodes(3)).member("n4", leaving).unresponsive("n4", time.Second).
+		instance("n4", func(in *instance) { in.Blockers = []string{"a base backup is being taken"} })
+	try(t, []row{{"it is not stopped", x, "", "blocked"}})
+}

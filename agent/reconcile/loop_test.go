@@ -234,7 +234,7 @@ func TestRequestIsNotCommittedBetweenDecisionAndItsCommit(t *testing.T) {
 		n := &nodes{g: g, calls: map[uint64]int{}, run: func(id uint64) (model.Outcome, error) { return done(id), nil }}
 		loop, stop := lead(g, n, nil)
 		defer stop()
-		for i := range 40 {
+		for i := range 60 { // the leader commits no request that it refuses
 			kind := []model.RequestKind{model.RequestPause, model.RequestRestart, model.RequestResume}[i%3]
 			if err := loop.Propose(t.Context(), g, state.Command{At: time.Now(), Request: &model.Request{Kind: kind, By: "test"}}); err != nil && !errors.Is(err, model.ErrRefused) {
 				t.Fatal(err)
@@ -508,7 +508,7 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false, nil},
 		{"nor if it destroys a host", false, true, nil, 0, false, []string{"n2"}},
 		{"lost hosts are named to a minimal server", true, false, model.ErrUnsupported, 1, false, []string{"n2"}},
-		{"but not to one that only looked minimal", true, false, reconcile.Unheard{Err: errors.New("report refused")}, 0, false, []string{"n2"}},
+		{"but not to one that only looked minimal", true, false, reconcile.Unheard{Err: errors.New("report refused")}, 1, false, []string{"n2"}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -542,6 +542,9 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 				}
 				if test.asked > 0 && (api.asked[0].Total != 5 || api.asked[0].Term != 7) {
 					t.Errorf("asked %+v", api.asked[0])
+				}
+				if test.asked > 0 && (len(api.asked[0].Lost) > 0) != (test.err == model.ErrUnsupported) {
+					t.Errorf("named the lost hosts %q to a server that answers %v", api.asked[0].Lost, test.err)
 				}
 				if r, ok := loop.Report(); !ok || len(r.View.Hosts.Names) != 2 || r.View.Hosts.Names[0] != "n1" {
 					t.Errorf("hosts in the view: %+v", r.View.Hosts)

@@ -213,18 +213,17 @@ func (t *term) sendHostRequest(ctx context.Context, op leaderStep) error {
 		return errors.New("the Raft leader changed during a request to destroy hosts; the new leader " +
 			"will repeat it if their data are still not needed")
 	}
-	// A server also looks minimal while its reports fail. It would destroy the hosts at once.
-	if op.forMinimal && len(op.step.Args.Lost) > 0 {
+	// A server also looks minimal while its reports fail. It would destroy the lost hosts at once.
+	a := op.step.Args
+	if op.forMinimal && len(a.Lost) > 0 {
 		if r, _ := t.loop.Report(); !errors.Is(t.Hosts.Report(ctx, r), model.ErrUnsupported) {
-			return Unheard{errors.New("the request for hosts was not sent, because it names lost hosts, " +
-				"and the api-server may destroy them before they are replaced; check that it accepts status reports")}
+			a.Lost = nil
 		}
 	}
 	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {
 		return Unheard{fmt.Errorf("cannot confirm that this node is still the Raft leader before requesting hosts: %w", err)}
 	}
-	a := op.step.Args
 	return t.Hosts.Ask(ctx, Ask{
 		Total: a.Total, Remove: a.Remove, Lost: a.Lost, Roles: a.Roles,
 		Term: t.leader.Term(), Generation: op.step.Generation,

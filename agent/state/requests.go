@@ -157,8 +157,6 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		tx.Event("database", model.EventDatabaseAdopted, m.ID, 0, false,
 			"the existing database on %s was adopted", m.Name)
 	case model.RequestLeave:
-		m.Consent = r.Consent
-		tx.State.Members[m.ID] = m
 		if m.Want != model.WantLeaving {
 			return members.SetWant(tx, model.Transition{Node: m.ID, Want: model.WantLeaving,
 				Reason: "requested by " + r.By + upgrade.Detail(r.Reason)})

@@ -110,7 +110,7 @@ func checkSilence(t *trial) error {
 		return nil
 	case c.UnreachableFor(primary) < silence || renews:
 		t.Patience = silencePatience
-		return refusal("the agent on %s may still be running, because the Raft leader has not missed it for %s yet; power "+
+		return refusal("the agent on %s may still be running, because it has been unreachable for less than %s; power "+
 			"off or disconnect its host and try again", c.PrimaryName(), silence)
 	case len(receivers) > 0:
 		t.Patience = silencePatience

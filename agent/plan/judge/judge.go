@@ -104,7 +104,7 @@ func (t *trial) addHarms(c *facts.Cluster, a disruption.Action) error {
 			return refusal("%s", harm.Reason)
 		case implied.Covers(harm.Cost): // addDifferences has the details
 		case c.State.Format < model.FormatConsents: // the planner would not learn of the consent
-			return refusal("%s; an older agent in this cluster cannot accept that", harm.Reason)
+			return refusal("%s; an older agent in this cluster cannot accept that, so upgrade all agents first", harm.Reason)
 		default:
 			t.cost(harm.Cost, "%s", harm.Reason)
 		}

@@ -82,7 +82,7 @@ func ExplainMajor(s *model.State) model.Wait {
 
 // ExplainReserve says how to end the reserve of a major upgrade.
 func ExplainReserve(s *model.State) model.Wait {
-	return explain(s.NodeName(s.Major.Reserve)+" is the reserve of a major upgrade", remedy.Run(model.RequestReleaseReserve).To("give up the way back"))
+	return explain(s.NodeName(s.Major.Reserve)+" is the reserve of a major upgrade", remedy.Run(model.RequestReleaseReserve).To("make the upgrade final"))
 }
 
 // ExplainTurn describes the active turn and how to end it.

@@ -30,6 +30,11 @@ const (
 	Regroup
 )
 
+func (k Kind) String() string {
+	return [...]string{"the stop", "the update", "the turn", "the stop of all databases", "the clone", "the removal",
+		"the switchover", "the fence", "the change of node groups"}[k]
+}
+
 // Purpose says why a service is to be stopped, and thereby which failures count against the stop.
 type Purpose int
 
@@ -83,7 +88,7 @@ func OfStep(c *facts.Cluster, st model.Step) (a Action, ok bool) {
 	case !stops:
 		return a, false
 	case s.Members[st.Node].Want == model.WantLeaving, c.HasRoles() && (!isPlaced || placed.Stage == model.StageLeaving):
-		a.Kind, a.Consent = Remove, s.Members[st.Node].Consent
+		a.Kind = Remove
 	case st.Rule == model.RuleHosts:
 		a.Kind, a.Force = Host, s.Turns[st.Node].Force
 	case s.NodeRequests[st.Node].Kind == model.RequestReinit && st.Rule == model.RuleRepair:

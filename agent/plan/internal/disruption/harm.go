@@ -73,7 +73,8 @@ func checkBlockers(a Action, n upgrade.Node, svc model.ServiceStatus) upgrade.Ga
 		blockers = StandingBlockers(svc.LastKnown())
 	}
 	keepsRunning := a.Kind == Change || a.Kind == Wipe && (len(svc.Traits.Roles) == 0 || !svc.Up())
-	if len(blockers) == 0 || keepsRunning || !a.concerns(svc) {
+	mayOnlyBeSlow := svc.Up() && !svc.Stale // its agent keeps the blockers for a while after a timeout
+	if len(blockers) == 0 || keepsRunning || !a.concerns(svc) && !mayOnlyBeSlow {
 		return upgrade.Gate{}
 	}
 	return upgrade.Closed("blocked", "%s must not be stopped now: %s", n.Name(), blockers[0]).

@@ -133,7 +133,9 @@ func checkConnections(c *facts.Cluster, to upgrade.Node) upgrade.Gate {
 			connected++
 		}
 	}
-	if c.State.Members[c.State.Primary.Node].Want == model.WantMaintenance && connected >= max(1, c.State.Primary.SyncReplicas) {
+	old := c.State.Members[c.State.Primary.Node]
+	goingDown := old.Want == model.WantMaintenance || old.Want == model.WantLeaving && old.LeaveOnTerminate
+	if goingDown && connected >= max(1, c.State.Primary.SyncReplicas) {
 		return upgrade.Gate{}
 	}
 	return failure

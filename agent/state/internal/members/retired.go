@@ -29,7 +29,7 @@ func RetireHost(tx *txn.Tx, t model.Transition) error {
 	tx.State.RetiredHosts = append(hosts, host)
 	if host.Kept != "" {
 		tx.Emit(model.Event{Kind: "member", Code: model.EventHostKept, Node: t.Node, NodeName: host.Name, Bad: true,
-			Text: host.WhyKept() + "; run `ferryman hosts release " + host.Name + "` to give them up"})
+			Text: host.WhyKept() + "; run `ferryman hosts release " + host.Name + "` to discard those writes"})
 	}
 	return nil
 }

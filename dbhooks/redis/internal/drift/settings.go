@@ -59,7 +59,7 @@ type overridden struct {
 	warnings, advice   []string
 	moved              string // a warning if the data directory was moved under the server
 
-	upstream         string   // the primary with which the users were compared
+	upstream         string // the primary with which the users were compared
 	users            acl.Users
 	differs, unsaved []string // about users
 }

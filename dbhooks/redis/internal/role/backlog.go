@@ -37,14 +37,15 @@ func lacksBacklog(in info.Fields) bool {
 // A replica creates the backlog only when a primary accepts its PSYNC, so the agent accepts one on
 // a loopback port. It sends no data, so the dataset, the ID and the offset stay as they are, and
 // Redis still decides by itself which replicas may continue. The server is left without a primary.
+// Only a failure to restore its settings is an error.
 func createBacklog(ctx context.Context, db *local.Conn, at model.Place) error {
 	set, err := db.ConfigGet(ctx, "tls-replication").Result() // empty in a build without TLS
 	if err != nil {
-		return err
+		return nil // the replicas get a full resync
 	}
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(conf.NobodyHost)})
 	if err != nil {
-		return nil // the replicas get a full resync
+		return nil // likewise
 	}
 	defer listener.Close() // only after the server has stopped connecting to this port
 	secure := set["tls-replication"] == "yes"
@@ -60,7 +61,7 @@ func createBacklog(ctx context.Context, db *local.Conn, at model.Place) error {
 	// The server must not keep these settings, even if the promotion is canceled.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), backlogTime)
 	defer cancel()
-	err = errors.Join(err, db.Do(ctx, "replicaof", conf.NobodyHost, conf.NobodyPort).Err())
+	err = db.Do(ctx, "replicaof", conf.NobodyHost, conf.NobodyPort).Err()
 	if secure {
 		err = errors.Join(err, db.ConfigSet(ctx, "tls-replication", "yes").Err())
 	}

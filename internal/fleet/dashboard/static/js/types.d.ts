@@ -296,6 +296,7 @@ export interface Verification {
   end?: Place;
   time?: string;
   needs?: string;
+  size?: string;
   node: string;
   at: string;
   took: string;
