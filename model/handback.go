@@ -1,7 +1,7 @@
 package model
 
 // HandBackReason is the reason of the pause and the freeze that `ferryman hand-back` requests.
-// Commands and states older than FormatConsents have nothing else to mark them, so it never changes.
+// Commands and states before FormatConsents have no other mark for them, so it never changes.
 const HandBackReason = "the cluster is being handed back to its operator"
 
 // IsHandBack reports whether r is the pause or the freeze of `ferryman hand-back`.

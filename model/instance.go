@@ -270,8 +270,8 @@ type ServiceStatus struct {
 	// Probes are this node's attempts to connect to the same service on the other members. They are
 	// made only during a write outage with required durability, and not by older agents.
 	Probes []Probe `json:"probes,omitempty"`
-	// Peers is the latest routine check of the same connections. It is nil from older agents, and for
-	// an engine that cannot make it.
+	// Peers is the latest routine check of the same connections. It is nil from older agents, and
+	// for an engine that cannot make it.
 	Peers *PeerCheck `json:"peers,omitempty"`
 	// Spare reports that the Topology does not want the service to run, so that it does not count
 	// toward the node's health.

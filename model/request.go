@@ -73,8 +73,8 @@ type Request struct {
 	// The leader judges a request by the next three fields in any state format, but only
 	// FormatConsents replicates them.
 
-	// Epoch is the primary's epoch that the sender saw. Unless it is zero, the request is refused in
-	// any other epoch.
+	// Epoch is the primary's epoch that the sender saw. Unless it is zero, the request is refused
+	// in any other epoch.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Consent names the costs that the sender accepts; see Consents.
 	Consent Consent `json:"consent,omitempty"`

@@ -50,8 +50,9 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 }
 
-// lacksWrites reports whether kept lacks some of written, a place that the primary was seen to reach.
-// Without proof, the newer history is ahead. One that is not recorded yet has only just begun.
+// lacksWrites reports whether kept lacks some of written, a place that the primary was seen to
+// reach. Without proof, the newer history is ahead. One that is not recorded yet has only just
+// begun.
 func lacksWrites(c *facts.Cluster, kept, written model.Place) bool {
 	if r := c.Steps.ComparePlaces(kept, written); r != ancestry.Unknown {
 		return !r.Contains()

@@ -15,7 +15,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// maxTopologyRestarts is how often a service is restarted for one topology within disruption.RepairWindow.
+// maxTopologyRestarts is how often a service is restarted for one topology within
+// disruption.RepairWindow.
 const maxTopologyRestarts = 2
 
 // applyTopology brings running services in line with the topology. It plans only the stop of a

@@ -41,7 +41,8 @@ const (
 	consentDelay = 90 * time.Second
 	// offerGap is how long a wait may be interrupted, as by a repeated survey.
 	offerGap = 30 * time.Second
-	// maxFollowed is how often the operator follows a remedy before concluding that it does not help.
+	// maxFollowed is how often the operator follows a remedy before concluding that it does not
+	// help.
 	maxFollowed = 3
 )
 

@@ -23,8 +23,8 @@ const (
 
 const strangerHost = "stranger"
 
-// provisionerFault returns the current fault. One seed in five has any. They depend only on the seed
-// and the time, so that they do not shift other random choices.
+// provisionerFault returns the current fault. One seed in five has any. They depend only on the
+// seed and the time, so that they do not shift other random choices.
 func (w *world) provisionerFault() provisionerFault {
 	if !w.faults || w.minimal || rand.NewPCG(w.seed, 11).Uint64()%5 != 0 {
 		return provisionerWorks

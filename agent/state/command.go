@@ -94,7 +94,7 @@ func Encode(s model.State, c Command) ([]byte, error) {
 	return append([]byte{byte(format)}, data...), nil
 }
 
-// withoutConsents returns c without the fields of FormatConsents that a leader may set in any format.
+// withoutConsents strips the fields of FormatConsents that a leader may set in any format.
 func withoutConsents(c Command) Command {
 	c.Moves = slices.Clone(c.Moves)
 	for i := range c.Moves {

@@ -88,7 +88,8 @@ func majorSituations(t *testing.T) map[string]model.State {
 	return m
 }
 
-// Losing the latest transactions needs a second request, made after the operator has seen that loss.
+// Losing the latest transactions needs a second request, made after the operator has seen that
+// loss.
 func TestUndoOfALaggingReserveNeedsASecondConsent(t *testing.T) {
 	t.Parallel()
 	m := majorSituations(t)

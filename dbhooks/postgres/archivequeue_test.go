@@ -250,8 +250,8 @@ func TestManagedBackupArchivingContinuesAfterPartition(t *testing.T) {
 			old.stopImmediately()
 
 			c.primary, c.epoch = next, 2
-			// A standby that learns of the new timeline before it connects does not stream the end of
-			// the old one, and so does not mark that segment as archived.
+			// A standby that learns of the new timeline before it connects does not stream the end
+			// of the old one, and so does not mark that segment as archived.
 			history := "pg_wal/" + next.ask(currentTimeline) + ".history"
 			third.plantFiles(next.ask("select pg_read_file('"+history+"')")+"\n", history)
 			third.start()

@@ -113,8 +113,8 @@ func TestRewindIsRepeatedAfterALostLink(t *testing.T) {
 	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 }
 
-// partition relays connections to a server. Those that were open at the cut stay silent for ever, as
-// TCP's backoff keeps them for a while after a real partition.
+// partition relays connections to a server. Those that were open at the cut stay silent for ever,
+// as TCP's backoff keeps them for a while after a real partition.
 type partition struct {
 	address string
 	mu      sync.Mutex

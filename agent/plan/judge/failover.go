@@ -20,8 +20,8 @@ const (
 	// silence is how long a primary must have given no sign of life before it can be declared dead.
 	// One failed poll proves nothing.
 	silence = facts.ReportGrace
-	// silencePatience adds the time that the last signs of a host take to reach the leader's view. A
-	// script may declare the primary dead right after powering it off.
+	// silencePatience adds the time that the last signs of a host take to reach the leader's view.
+	// A script may declare the primary dead right after powering it off.
 	silencePatience = silence + 4*time.Second
 	// youngEpoch is how long a request without an epoch may be meant for the previous primary.
 	youngEpoch = 10 * time.Second

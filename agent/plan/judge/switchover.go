@@ -85,8 +85,8 @@ func BestCandidate(r model.Report, skipped ...string) (string, error) {
 	return to.Name(), nil
 }
 
-// candidateNode returns m as a candidate of an operator, who may choose nodes that the planner would
-// pass over, such as one whose parameters have drifted.
+// candidateNode returns m as a candidate of an operator, who may choose nodes that the planner
+// would pass over, such as one whose parameters have drifted.
 func candidateNode(c *facts.Cluster, m model.Member) upgrade.Node {
 	n := upgrade.Node{Member: m, View: c.View.Nodes[m.ID], Suffrage: c.View.Raft[m.ID], Leader: m.ID == c.View.Self,
 		Primary: m.ID == c.State.Primary.Node, Settings: c.State.Settings(m.ID), Carried: c.IsUpdating(m.ID)}

@@ -1,6 +1,6 @@
 // Package remedy constructs the remedies of waits and gates:
 //
-//	wait("frozen", "", "the cluster is frozen").With(remedy.Run(model.RequestUnfreeze).To("end the freeze"))
+//	wait("frozen", "", "it is frozen").With(remedy.Run(model.RequestUnfreeze).To("end that"))
 //
 // The arguments of With are alternatives, with the least harmful first. Nodes are given by name.
 package remedy

@@ -23,7 +23,8 @@ func (caughtUpPeer) Status(context.Context, uint64, time.Duration) (model.NodeSt
 	return model.NodeStatus{Applied: math.MaxUint64}, nil
 }
 
-// A new Raft leader waits a whole lease before a failover, so only the current primary may cause one.
+// A new Raft leader waits a whole lease before a failover, so only the current primary may cause
+// one.
 func TestLeadershipIsTransferredOnlyForTheCurrentPrimary(t *testing.T) {
 	withManager(t, func(t *testing.T, f *fixture) {
 		f.cfg.Group.Network = caughtUpPeers{}

@@ -25,8 +25,8 @@ const (
 type prober struct {
 	// dial reports whether address accepts connections.
 	dial func(ctx context.Context, address string) bool
-	// probeDatabase is like dial, but goes through the local engine. It returns model.ErrUnsupported
-	// if there is none that can probe.
+	// probeDatabase is like dial, but goes through the local engine. It returns
+	// model.ErrUnsupported if there is none that can probe.
 	probeDatabase func(ctx context.Context, address string) error
 	// observe asks a node's agent about its replica.
 	observe func(ctx context.Context, node string) observe.Result

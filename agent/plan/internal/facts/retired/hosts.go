@@ -73,8 +73,8 @@ func mayRunAnotherMember(c *facts.Cluster, h Host) bool {
 	})
 }
 
-// ListedAs returns the entry of the API server's list that is probably the host of m, or "". That is
-// m's name, with or without a domain, or else the host in its address.
+// ListedAs returns the entry of the API server's list that is probably the host of m, or "". That
+// is m's name, with or without a domain, or else the host in its address.
 func ListedAs(c *facts.Cluster, m model.Member) string {
 	names := c.View.Hosts.Names
 	if slices.Contains(names, m.Name) {

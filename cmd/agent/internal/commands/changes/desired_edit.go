@@ -274,8 +274,8 @@ func (e *desiredEditor) restoreFile(written []byte) error {
 }
 
 // withdraw takes back the change that this command has published. revert gets the state and the
-// published text, and returns the text to publish, or why that is too late. withdraw also runs after
-// an interrupt.
+// published text, and returns the text to publish, or why that is too late. withdraw also runs
+// after an interrupt.
 func (e *desiredEditor) withdraw(revert func(model.State, []byte) ([]byte, error)) (err error) {
 	ctx := e.cmd.Context()
 	e.cmd.SetContext(context.WithoutCancel(ctx))

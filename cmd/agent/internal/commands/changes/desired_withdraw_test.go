@@ -17,7 +17,8 @@ import (
 	"ferryman/model"
 )
 
-// fileCluster is an agent whose cluster accepts its desired state file at once, and refuses to stop.
+// fileCluster is an agent whose cluster accepts its desired state file at once, and refuses to
+// stop.
 type fileCluster struct {
 	rpc.Control
 	path string

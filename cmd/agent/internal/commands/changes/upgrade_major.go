@@ -227,7 +227,8 @@ func (u *upgrader) approveUpgrade(m *model.MajorUpgrade) error {
 	return nil
 }
 
-// withdrawVersion publishes the original text of the desired state again, which cancels the upgrade.
+// withdrawVersion publishes the original text of the desired state again, which cancels the
+// upgrade.
 func (u *upgrader) withdrawVersion(original []byte) error {
 	err := u.withdraw(func(s model.State, _ []byte) ([]byte, error) {
 		if s.Major.Open() && s.Major.To.Generation == u.published && !s.Major.Approved.IsZero() {

@@ -13,8 +13,8 @@ import (
 	"ferryman/model"
 )
 
-// chooseCandidate returns the named node, or else the best candidate. It skips nodes that fail their
-// preflight check, unless all do.
+// chooseCandidate returns the named node, or else the best candidate. It skips nodes that fail
+// their preflight check, unless all do.
 func chooseCandidate(ctx context.Context, agent rpc.Preflighter, r model.Report, named []string) (string, error) {
 	if len(named) > 0 {
 		m, _ := r.State.Member(named[0])
