@@ -84,7 +84,8 @@ func (l *Loop) tryPropose(ctx context.Context, to state.Proposer, c *state.Comma
 	r := *c.Request
 	verdict := judge.Request(s, report.View, report.Time, r)
 	if err := verdict.Err(); err != nil {
-		if r.Kind == model.RequestFailover && r.Epoch == 0 { // it must not wait its way into the next epoch
+		if (r.Kind == model.RequestFailover || r.Kind == model.RequestSwitchover) && r.Epoch == 0 {
+			// It must not wait its way into the next epoch.
 			r.Epoch = s.Primary.Epoch
 			c.Request = &r
 		}

@@ -74,6 +74,8 @@ func checkPrimaryHasFailed(t *trial) error {
 	in, killable := c.PrimaryService().Current(), c.State.Format >= model.FormatOperations
 	broken := !in.Running || in.Refuses != "" || in.Unobservable != ""
 	switch {
+	case !r.Dead && r.Node == "" && r.Consent == "": // as released, it only resets the failover limit
+		return nil
 	case r.Dead && !c.PrimaryReachable():
 		return checkSilence(t)
 	case r.Dead && killable && broken, !r.Dead && r.Node == "" && isSuspended(c):

@@ -163,7 +163,8 @@ func rows() map[model.RequestKind][]row {
 	plain := func(r request, want string) []row { return []row{{"in a healthy cluster", healthy(3), r, want}} }
 	return map[model.RequestKind][]row{
 		model.RequestFailover: {
-			{"of a healthy primary", healthy(3), request{}, "refused: ferryman switchover"},
+			{"of a healthy primary", healthy(3), request{Consent: none}, "refused: ferryman switchover"},
+			{"to reset the limit, as released", healthy(3).leased(0), request{}, "admitted"},
 			{"of a healthy primary, to a node", healthy(3).leased(0), to("n2"), "refused: ferryman switchover"},
 			{"of a healthy primary that is declared dead", healthy(3), dead, "undecided: ferryman switchover"},
 			{"after one failed poll", healthy(3).silent("n1", 3*time.Second), dead, "undecided: may still be running"},
@@ -186,8 +187,8 @@ func rows() map[model.RequestKind][]row {
 			{"of the same, in its epoch", healthy(3).instance("n1", readOnly).with(young), request{Dead: true, Epoch: 2}, "admitted: lost-writes"},
 			{"to lift a suspension in advance", healthy(3).leased(0).with(func(s *model.State) {
 				s.Failovers = []time.Time{now, now, now}
-			}), request{}, "admitted"},
-			{"of one in an endless script", healthy(3).leased(0).instance("n1", busy), request{}, "refused: add --primary-is-dead"},
+			}), request{Consent: none}, "admitted"},
+			{"of one in an endless script", healthy(3).leased(0).instance("n1", busy), request{Consent: none}, "refused: add --primary-is-dead"},
 			{"of the same, with consent", healthy(3).instance("n1", busy), dead, "admitted: lost-writes"},
 			{"forced", healthy(3), request{AcceptLoss: true}, "admitted: lost-writes: a forced failover kills"},
 			{"forced on a silent primary", healthy(3).silent("n1", long), request{AcceptLoss: true}, "refused: --primary-is-dead instead"},
@@ -200,11 +201,11 @@ func rows() map[model.RequestKind][]row {
 			{"to the primary", healthy(3), to("n1"), "refused: already the primary"},
 			{"to nobody", healthy(3), to("n9"), "refused: there is no node"},
 			{"in a freeze", healthy(3).frozen(model.Hold{}), to("n2"), "refused: frozen"},
-			{"to an unreachable node", healthy(3).silent("n3", long), to("n3"), "refused: unreachable"},
+			{"to an unreachable node", healthy(3).silent("n3", long), request{Node: "n3", Consent: none}, "refused: unreachable"},
 			{"to a node whose report is late", healthy(3).silent("n3", time.Second), to("n3"), "undecided: unreachable"},
-			{"to a detached replica", healthy(3).instance("n2", func(in *instance) { in.Streaming = false }), to("n2"), "refused: is not replicating"},
-			{"to an unhealthy replica", healthy(3).instance("n2", func(in *instance) { in.Healthy = false }), to("n2"), "refused: n2 cannot become"},
-			{"to the reserve", healthy(3).upgraded(model.MajorReversible), to("n3"), "refused: reserve"},
+			{"to a detached replica", healthy(3).instance("n2", func(in *instance) { in.Streaming = false }), to("n2"), "undecided: is not replicating"},
+			{"to an unhealthy replica", healthy(3).instance("n2", func(in *instance) { in.Healthy = false }), to("n2"), "undecided: n2 cannot become"},
+			{"to the reserve", healthy(3).upgraded(model.MajorReversible), request{Node: "n3", Consent: none}, "refused: reserve"},
 			{"with an invalid configuration", healthy(3).instance("n3", func(in *instance) {
 				in.Blockers, in.Warnings = []string{"syntax error"}, []string{"syntax error"}
 			}), to("n2"), "refused: syntax error"},

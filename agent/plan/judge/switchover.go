@@ -15,6 +15,9 @@ import (
 func checkSwitchover(t *trial) error {
 	c, m := t.c, t.member()
 	if err := checkCandidate(c, m); err != nil {
+		if t.request.Consent == "" { // its sender expects the leader to wait for the candidate, as released
+			t.Patience = facts.ReportGrace
+		}
 		return err
 	}
 	if err := t.addHarms(c, disruption.Action{Kind: disruption.Switchover, Node: m.ID}); err != nil {
