@@ -175,8 +175,11 @@ func reportUnremovedHosts(c *facts.Cluster, p *proposal) {
 	}
 	mayBeBooting := c.State.HostRequest != nil && c.Now.Sub(c.View.Hosts.Stable) < c.View.Limits.ProvisionTimeout.Std()
 	if strangers := retired.Strangers(c, former); len(strangers) > 0 && !mayBeBooting && !c.View.Hosts.Minimal {
+		fix := remedy.Other("make the provisioner list each member under its node name")
+		if !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return !n.Member.Witness && !slices.Contains(c.View.Hosts.Names, n.Name()) }) {
+			fix = remedy.Other("have their agents join")
+		}
 		p.add(wait("unknown-hosts", "", "the API server lists hosts whose names are not those of members: %s",
-			strings.Join(strangers, ", ")).With(remedy.Other("make the provisioner list each member under its node name"),
-			remedy.Other("remove the hosts that you do not need")))
+			strings.Join(strangers, ", ")).With(fix, remedy.Other("remove the hosts that you do not need")))
 	}
 }

@@ -16,11 +16,11 @@ func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 		disk            *model.Disk
 		blocked, warned bool
 	}{
-		"enough space":                 {new(model.Bytes(11)), nil, false, false},
+		"enough space":                 {new(model.Bytes(1 << 30)), nil, false, false},
 		"too little":                   {new(model.Bytes(9)), nil, true, false},
 		"unknown space":                {nil, nil, false, false},
 		"a small disk that compresses": {nil, &model.Disk{Free: 5, Size: 9}, false, true},
-		"a small disk among others":    {new(model.Bytes(11)), &model.Disk{Free: 5, Size: 9}, false, false},
+		"a small disk among others":    {new(model.Bytes(1 << 30)), &model.Disk{Free: 5, Size: 9}, false, false},
 		"a small disk for the WAL":     {nil, &model.Disk{Path: "/data/redo", Free: 5, Size: 9}, false, false},
 	} {
 		x := backedUp(func(b *backupState) { b.Listed, b.Catalog.Backups[0].Size = t0, 10 }).silent("n3", time.Second).
@@ -49,11 +49,11 @@ func TestRestoreJudgesDiskSpaceByTheSizeAfterReplay(t *testing.T) {
 	for _, tt := range []struct {
 		backup, restored model.Bytes
 		fences           bool
-	}{{22, 462, false}, {22, 365, true}, {462, 22, true}} {
+	}{{22 << 20, 462 << 20, false}, {22 << 20, 357 << 20, false}, {22 << 20, 200 << 20, true}, {462 << 20, 22 << 20, true}} {
 		x := backedUp(func(b *backupState) { b.Catalog.Backups[0].Size = tt.backup }).silent("n3", time.Second).
 			document(func(d *model.Document) {
 				d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
-			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: new(model.Bytes(365))} })
+			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: new(model.Bytes(365 << 20))} })
 		x.s.Restore = &model.Restore{Phase: model.RestoreReady, Since: t0, Node: "n2", Slot: "db",
 			Restored: &model.RestorePoint{Backup: "b1", Size: tt.restored}}
 		d := plan.Next(x.s, x.v, t0)

@@ -282,6 +282,10 @@ func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 		"then lack %s", lack).With(remedy.Other("free disk space"), remedy.MoreReplicas(), r.cancellation())
 }
 
+// cloneHeadroom is the space that a new replica needs beside its data, for the WAL that it receives
+// and the backup that follows a restore.
+const cloneHeadroom = model.Bytes(128 << 20)
+
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
 // nodes had to clone data with the given size and RestorePoint.Needs from source. It returns "" if
 // there would be enough.
@@ -297,9 +301,9 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
 		case needs != "" && in.CheckedNeeds != needs:
 			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data" + upgrade.Detail(in.Reason)
-		case d != nil && d.CloneSpace != nil && *d.CloneSpace < size:
+		case d != nil && d.CloneSpace != nil && *d.CloneSpace < size+cloneHeadroom:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
-				n.Name(), size.Human(), d.CloneSpace.Human())
+				n.Name(), (size + cloneHeadroom).Human(), d.CloneSpace.Human())
 		// An older agent reports one volume, which may hold only the WAL or a part of the data.
 		case d != nil && d.CloneSpace == nil && d.Disk != nil && d.Disk.Free < size && d.Disk.Size >= size &&
 			!holdsOnlyWAL(c, d.Disk):
