@@ -154,7 +154,7 @@ var plannedActions = []plannedAction{
 		x.service("n2", func(s *model.ServiceStatus) {
 			s.Traits.Ops, s.Instance.Upkeep = []model.Op{model.OpUpkeep}, []model.Upkeep{{ID: "stop", Stops: true}}
 		})
-	}, refused: [4]string{"BCUVOPWA", "BCUVOPW", "BUOPW", "BCUVO"}},
+	}, refused: [4]string{"BCUVOPW", "BCUVOPW", "BUOPW", "BCUVO"}},
 	{name: "restart for the topology", roles: true, act: "stop n2", arrange: func(x *sit) { x.needsRestart("n2") },
 		refused: [4]string{"", "", "", "BCUVO"}},
 	{name: "grant a turn", act: "turn n2 granted", arrange: func(x *sit) {

@@ -44,7 +44,7 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	switch {
 	case len(workers) == 0:
 		return preview, refusal("no suitable node can restore backups now; see `ferryman status`")
-	case b.Listed.IsZero() && c.State.Primary.Epoch > 0 && runsWithoutDatabase(primary):
+	case b.Listed.IsZero() && c.State.Primary.Epoch > 0 && (runsWithoutDatabase(primary) || !primary.View.Reachable):
 		// The catalog is not read without a database, as when a bootstrap has lost its data.
 		return RestorePreview{Target: restore.Target, Node: workers[0].ID()}, nil
 	case b.Listed.IsZero():

@@ -1,6 +1,7 @@
 package reconcile_test
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -77,16 +78,27 @@ func (w *world) checkRemedies() {
 				a.Kind != model.ActionRequest || a.Request.Node == model.AnyNode || a.Request.Kind == model.RequestManage {
 				continue
 			}
-			o.checked = true
+			if o.checked = true; !w.isShown(x, option) {
+				continue
+			}
 			w.counts["remedies checked"]++
 			w.requireAdmitted(x, a.Request)
 		}
 	}
 }
 
+// isShown reports whether the leader's report has an alternative of a wait.
+func (w *world) isShown(x model.Wait, option []model.Action) bool {
+	shown := judge.Waits(w.state, w.view, w.now, []model.Wait{x})[0].Remedy.Options()
+	return slices.ContainsFunc(shown, func(o []model.Action) bool { return slices.Equal(o, option) })
+}
+
 func (w *world) requireAdmitted(x model.Wait, r model.Request) {
-	r.By = "an operator"
-	if err := judge.Request(w.state, w.view, w.now, r).Err(); err != nil {
+	r.By, r.Epoch = "an operator", w.state.Primary.Epoch // as a command sends it
+	err := judge.Request(w.state, w.view, w.now, r).Err()
+	// If the newest backup is damaged, only the operator can choose which one to restore.
+	needsChoice := r.Kind == model.RequestRestore && r.Restore.Backup == "" && errors.Is(err, model.ErrInvalid)
+	if err != nil && !needsChoice {
 		w.violated("remedy", "wait %s advises a request that is refused (%v): %s", x.Code, err, x.Reason)
 	}
 }
@@ -123,7 +135,7 @@ func (w *world) follow(x model.Wait, option []model.Action) bool {
 		return false
 	}
 	a := actions[0]
-	if (o.followed > 0 || mayEndByItself(a)) && w.now.Sub(o.noticed) < consentDelay || !w.justifies(a) {
+	if (o.followed > 0 || mayEndByItself(a)) && w.now.Sub(o.noticed) < consentDelay || !w.justifies(a) || !w.isShown(x, option) {
 		return false
 	}
 	if o.followed == maxFollowed {

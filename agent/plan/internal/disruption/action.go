@@ -44,8 +44,7 @@ const (
 	Repair Purpose = iota
 	// Update is a rollout's stop. Every unavailable service counts.
 	Update
-	// Request is an operator's restart or reinit, a turn, or upkeep on a healthy server. It is like
-	// Update, but never blocks commits.
+	// Request is a restart, a reinit or a turn. It is like Update, but never blocks commits.
 	Request
 )
 
@@ -94,11 +93,9 @@ func OfStep(c *facts.Cluster, st model.Step) (a Action, ok bool) {
 	case s.NodeRequests[st.Node].Kind == model.RequestReinit && st.Rule == model.RuleRepair:
 		a.Kind = Wipe
 	}
-	switch n, _ := c.Node(st.Node); {
-	case st.Rule == model.RuleUpgrade:
+	n, _ := c.Node(st.Node)
+	if st.Rule == model.RuleUpgrade || st.Rule == model.RuleUpkeep && c.Unit(n, slot).Down == "" {
 		a.Purpose = Update
-	case st.Rule == model.RuleUpkeep && c.Unit(n, slot).Down == "": // it repairs nothing
-		a.Purpose = Request
 	}
 	return a, true
 }

@@ -1,0 +1,22 @@
+package judge_test
+
+import (
+	"testing"
+
+	"ferryman/agent/plan/judge"
+	"ferryman/internal/rules/remedy"
+	"ferryman/model"
+)
+
+func TestWaitsAdviseNoRequestThatWouldBeRefused(t *testing.T) {
+	t.Parallel()
+	w := model.Wait{Reason: "the disk is full"}.With(remedy.FixCause("n1"), remedy.RunFor(model.RequestSwitchover, "n2"))
+	for want, c := range map[string]*cluster{
+		"the disk is full; fix the cause, or run `ferryman switchover n2`": healthy(3),
+		"the disk is full; fix the cause":                                  healthy(3).reinit("n2"),
+	} {
+		if got := judge.Waits(c.State, c.View, now, []model.Wait{*w}); got[0].Reason != want {
+			t.Errorf("got %q, want %q", got[0].Reason, want)
+		}
+	}
+}
