@@ -25,7 +25,7 @@ func startHostTasks(c *facts.Cluster, p *proposal) {
 	case s.Format < model.FormatHosts || s.Accepted == nil:
 	case s.HostsHalt != nil:
 		p.add(wait("hosts-halted", s.HostsHalt.Node, "work on the hosts is halted: %s", s.HostsHalt.Reason).
-			With(remedy.FixCause(s.Members[s.HostsHalt.Node].Name).Then(remedy.Run(model.RequestContinueHosts))))
+			With(remedy.FixCause("").Then(remedy.Run(model.RequestContinueHosts)))) // it may be on another node
 	case len(s.Turns) > 0 || s.Shutdown != nil || s.WantsStop():
 	case s.Pass.Open():
 		advancePass(c, p)

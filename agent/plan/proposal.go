@@ -94,7 +94,8 @@ func (p *proposal) attempt(c *facts.Cluster, st model.Step, since uint64) {
 		if delay := facts.Backoff(failures) - c.Now.Sub(last.Ended); delay > 0 {
 			w := wait("backoff", st.Node, "operation %s on %s has failed %s and will be retried in %s: %s",
 				st.Op, c.Name(st.Node), facts.Count(failures, "time"), delay.Round(time.Second), last.Reason)
-			if failures >= facts.MaxAttempts {
+			// An operation that gives up and begins again starts its own count from zero.
+			if all := c.Steps.AttemptsOf(st, 0); len(all) >= facts.MaxAttempts && !all[len(all)-facts.MaxAttempts:].AnyDone() {
 				w = w.With(remedy.FixCause(c.Name(st.Node)))
 			}
 			p.add(w)

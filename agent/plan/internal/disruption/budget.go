@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/facts/health"
 	"ferryman/internal/rules/operation"
+	"ferryman/internal/rules/remedy"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -229,11 +230,11 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	switch svc, _ := n.View.Status.Service(n.Slot); {
 	case need == 0:
 	case primary.LastKnown().Unobservable != "" && (n.Primary || svc.LastKnown().Streaming):
-		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown; "+
-			"restore its agent's access to the server")
+		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown").
+			With(remedy.Repair(c.PrimaryName(), "restore its agent's access to the server"))
 	case left < need && left < now:
-		return upgrade.Closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required); "+
-			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)
+		return upgrade.Closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required)",
+			n.Name(), max(0, left), need).With(remedy.MoreReplicas())
 	}
 	return upgrade.Gate{}
 }
