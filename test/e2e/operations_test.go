@@ -41,6 +41,15 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 		}
 		return r
 	}
+	awaitBothReplicas := func() {
+		c.await(t, "the primary counts both replicas", func(r model.Report) error {
+			if in := harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance; len(in.Replicas) < 2 {
+				return fmt.Errorf("it lists %v", in.Replicas)
+			}
+			return nil
+		})
+	}
+	awaitBothReplicas()
 	for _, node := range []string{replica, primary} {
 		after := run("is complete", "restart", node)
 		for _, name := range harness.Names(after) {
@@ -50,12 +59,7 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 			}
 		}
 		before = c.settle(t)
-		c.await(t, "the primary counts both replicas", func(r model.Report) error {
-			if in := harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance; len(in.Replicas) < 2 {
-				return fmt.Errorf("it lists %v", in.Replicas)
-			}
-			return nil
-		})
+		awaitBothReplicas()
 	}
 	after := run("were preserved in", "reinit", primary, "--yes")
 	if in := harness.StatusOf(t, after, primary).Services[0].Instance; !in.Streaming {
