@@ -20,7 +20,6 @@ type Writer struct {
 
 	primary string // where the last write was acknowledged
 	client  *session.Client
-	conn    *goredis.Conn // to primary; WAIT covers only its own connection's writes
 }
 
 // NewWriter returns a writer that calls addrs for the current addresses of the instances.
@@ -33,8 +32,8 @@ func (w *Writer) Close() error {
 	if w.client == nil {
 		return nil
 	}
-	err := errors.Join(w.conn.Close(), w.client.Close())
-	w.client, w.conn, w.primary = nil, nil, ""
+	err := w.client.Close()
+	w.client, w.primary = nil, ""
 	return err
 }
 
@@ -67,15 +66,20 @@ func (w *Writer) put(ctx context.Context, addr, key, value string) error {
 		if err != nil {
 			return err
 		}
-		w.client, w.conn, w.primary = client, client.Conn(), addr
+		w.client, w.primary = client, addr
 	}
-	if err := w.conn.Set(ctx, key, value, 0).Err(); err != nil {
+	if err := w.client.Set(ctx, key, value, 0).Err(); err != nil {
 		return err
 	}
-	return waitForReplica(ctx, w.conn)
+	return waitForReplica(ctx, w.client)
 }
 
-func waitForReplica(ctx context.Context, conn *goredis.Conn) error {
+// waiter sends WAIT on the connection that has sent the write.
+type waiter interface {
+	Wait(ctx context.Context, replicas int, timeout time.Duration) *goredis.IntCmd
+}
+
+func waitForReplica(ctx context.Context, conn waiter) error {
 	for {
 		n, err := conn.Wait(ctx, 1, waitReplica).Result()
 		if err != nil || n > 0 {

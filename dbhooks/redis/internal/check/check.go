@@ -145,7 +145,7 @@ func (k *Checker) askPrimary(ctx context.Context, db *local.Conn, address string
 	defer c.Close()
 	if primary, err = c.QueryInfo(ctx); err == nil {
 		var own *session.Client
-		if own, err = k.dialer.ConnectWith(ctx, k.dialer.LocalAddress(), c.Options().Password); err == nil {
+		if own, err = k.dialer.ConnectWith(ctx, k.dialer.LocalAddress(), c.Password()); err == nil {
 			defer own.Close()
 			err = own.Probe(ctx)
 		}

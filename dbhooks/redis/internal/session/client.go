@@ -30,9 +30,29 @@ func (silentLogger) Printf(context.Context, string, ...any) {}
 
 func init() { goredis.SetLogger(silentLogger{}) }
 
+// commands is the part of go-redis's client that the engine uses. Embedding the client itself would
+// make every package that imports this one compile 1,500 method wrappers, which each binary's
+// linker has to read.
+type commands interface {
+	Do(ctx context.Context, args ...any) *goredis.Cmd
+	Ping(ctx context.Context) *goredis.StatusCmd
+	Info(ctx context.Context, sections ...string) *goredis.StringCmd
+	ConfigGet(ctx context.Context, parameter string) *goredis.MapStringStringCmd
+	ConfigSet(ctx context.Context, parameter, value string) *goredis.StatusCmd
+	LastSave(ctx context.Context) *goredis.IntCmd
+	Time(ctx context.Context) *goredis.TimeCmd
+	Get(ctx context.Context, key string) *goredis.StringCmd
+	Set(ctx context.Context, key string, value any, expiration time.Duration) *goredis.StatusCmd
+	Wait(ctx context.Context, replicas int, timeout time.Duration) *goredis.IntCmd
+	Pipelined(ctx context.Context, fn func(goredis.Pipeliner) error) ([]goredis.Cmder, error)
+	Close() error
+}
+
 // Client talks to one server process over one connection. It never reconnects.
 type Client struct {
-	*goredis.Client
+	commands
+	username, password string
+
 	conn   net.Conn
 	Made   time.Time
 	Shares atomic.Int32      // users besides the first; the last Close closes the connection
@@ -60,10 +80,13 @@ func NewClient(conn net.Conn, username, password string) *Client {
 		MaxRetries: -1, DialerRetries: 1, PoolSize: 1, ReadTimeout: time.Minute,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	})
-	c := &Client{Client: pool, conn: conn, Made: time.Now()}
+	c := &Client{commands: pool, username: username, password: password, conn: conn, Made: time.Now()}
 	pool.AddHook(c)
 	return c
 }
+
+// Password returns the password with which c has logged in.
+func (c *Client) Password() string { return c.password }
 
 // DialHook implements goredis.Hook.
 func (c *Client) DialHook(next goredis.DialHook) goredis.DialHook { return next }
@@ -102,7 +125,7 @@ func (c *Client) Close() error {
 
 // Disconnect closes the connection, even if no command has used it.
 func (c *Client) Disconnect() error {
-	err := c.Client.Close()
+	err := c.commands.Close()
 	c.conn.Close()
 	return err
 }
@@ -168,7 +191,7 @@ func (c *Client) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	text, user := err.Error(), cmp.Or(c.Options().Username, "default")
+	text, user := err.Error(), cmp.Or(c.username, "default")
 	at, ok := c.conn.RemoteAddr().(*net.TCPAddr)
 	closed := IsClosed(err) || strings.Contains(text, "DENIED")
 	switch command := deniedCommand.FindStringSubmatch(text); {
@@ -180,7 +203,7 @@ func (c *Client) explain(err error) error {
 		return fmt.Errorf("%w; database.password_file does not contain the correct password for user %s", err, user)
 	case IsMaxClients(err):
 		return fmt.Errorf("%w; the maxclients limit has been reached", err)
-	case closed && ok && !at.IP.IsLoopback() && c.Options().Password == "":
+	case closed && ok && !at.IP.IsLoopback() && c.password == "":
 		return fmt.Errorf("%w; without a password, Redis accepts only loopback connections; set "+
 			"database.password_file on every node", err)
 	}

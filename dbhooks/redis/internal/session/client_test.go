@@ -7,8 +7,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	goredis "github.com/redis/go-redis/v9"
 )
 
 // line is a stub connection that has only an address.
@@ -35,7 +33,7 @@ func TestRedisWithoutPasswordRefusesRemoteClients(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			db := Client{Client: goredis.NewClient(&goredis.Options{Password: c.password}), conn: line{to: c.to}}
+			db := Client{password: c.password, conn: line{to: c.to}}
 			got := db.explain(c.err)
 			if said := strings.Contains(got.Error(), "database.password_file"); said != c.want || !errors.Is(got, c.err) {
 				t.Errorf("got %q; want it to say what to set: %v", got, c.want)

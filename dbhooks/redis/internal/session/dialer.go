@@ -166,5 +166,5 @@ func (d *Dialer) UpdateMasterauth(ctx context.Context, db *Client, primary strin
 	if err != nil || set["masteruser"] != d.cfg.Username {
 		return err
 	}
-	return db.ConfigSet(ctx, "masterauth", c.Options().Password).Err()
+	return db.ConfigSet(ctx, "masterauth", c.password).Err()
 }
