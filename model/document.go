@@ -188,6 +188,7 @@ type Policy struct {
 	// SwitchoverTimeout limits the total duration of a switchover.
 	SwitchoverTimeout Duration `json:"switchoverTimeout,omitempty"`
 	// WriteBudget is how long writes may be blocked before an uncommitted switchover is aborted.
+	// A PostgreSQL primary's shutdown cannot be called off, and may take up to SwitchoverTimeout.
 	WriteBudget     Duration        `json:"writeBudget,omitempty"`
 	OnFailure       OnFailure       `json:"onFailure,omitempty"`
 	Finalize        Finalize        `json:"finalize,omitempty"`
