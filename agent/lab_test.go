@@ -134,7 +134,7 @@ func (l *lab) host(name string) *host {
 func (h *host) wipe() {
 	l := h.lab
 	l.t.Helper()
-	h.dir = filepath.Join(l.t.TempDir(), h.name)
+	h.dir = filepath.Join(memoryDir(l.t), h.name)
 	h.stores, h.units, h.releases = cluster.InMemory(), fakeunits.New(), &fakestore.Store{}
 	database := h.name + ":5000"
 	h.db = l.db.Engine(database)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 
@@ -38,6 +39,7 @@ func TestMain(m *testing.M) {
 		time.Sleep(time.Hour)
 		os.Exit(0)
 	}
+	testflag.MinParallel(8)
 	os.Exit(m.Run())
 }
 

@@ -55,7 +55,7 @@ func (p *primary) startDatabase() {
 	// With -race a program sleeps for a second at exit, which would use up the time for a fence.
 	env := append(c.Env, "GORACE=atexit_sleep_ms=0")
 	must(p.T, p.sup.Start(p.ctx, systemd.Unit{Name: "db", Exec: c.Exec, Env: env, Dir: c.Dir}))
-	p.until("the database answers", func() bool { in, err := p.engine.Status(p.ctx); return err == nil && in.Running })
+	p.until("the database to respond", func() bool { in, err := p.engine.Status(p.ctx); return err == nil && in.Running })
 }
 
 func (p *primary) do(op model.Op, epoch uint64) {
@@ -74,7 +74,10 @@ func (p *primary) pid() int {
 // writes writes until a write is refused, and returns the time of the last acknowledged one.
 func (p *primary) writes() (n int, last time.Duration) {
 	p.Helper()
+	pace := time.NewTicker(time.Millisecond)
+	defer pace.Stop()
 	for ; ; n++ {
+		<-pace.C
 		if err := p.client.Put(p.ctx, fmt.Sprint(n), "1"); err != nil {
 			if not := (*demodb.NotPrimaryError)(nil); !errors.As(err, &not) && !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, demodb.ErrUnknown) {
 				p.Errorf("write %d: got %v, want that it is refused", n, err)
@@ -137,6 +140,7 @@ func TestExpiredLeaseFencesDatabaseInPlace(t *testing.T) {
 
 // If the fence cannot be confirmed, the database is killed at the deadline.
 func TestDatabaseIsKilledIfFenceIsUnconfirmed(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name  string
 		spoil func(p *primary)
@@ -193,6 +197,7 @@ func (r *rig) armLikeOldAgent(epoch uint64, deadline time.Duration) {
 
 // The guard that replaces the active one keeps the same deadline.
 func TestReplacementGuardFencesInPlace(t *testing.T) {
+	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			p := newPrimary(t)
@@ -219,7 +224,7 @@ func TestDatabaseStartedAfterContainerRestart(t *testing.T) {
 	p.passes(deadline + 20*time.Millisecond)
 	p.startDatabase()
 	pid := p.pid()
-	p.until("an end of the old lease", func() bool { return !p.check().Armed })
+	p.until("the old lease to end", func() bool { return !p.check().Armed })
 	p.paired()
 	if !p.alive() || p.pid() != pid {
 		t.Errorf("the database that was just started was killed")

@@ -46,9 +46,9 @@ func TestPrimaryDiscoverySurvivesRestarts(t *testing.T) {
 	taken, err := net.Listen("tcp", r.spec.Sentinel)
 	must(t, err)
 	r.start()
-	r.until("the guard says that somebody has its port", func() bool { return strings.Contains(r.check().Unbound, "redis-sentinel") })
+	r.until("the guard to report that its port is in use", func() bool { return strings.Contains(r.check().Unbound, "redis-sentinel") })
 	must(t, taken.Close())
-	r.until("it takes the port", func() bool { return r.check().Unbound == "" })
+	r.until("the guard to bind the port", func() bool { return r.check().Unbound == "" })
 	if got := r.named(); got != "" {
 		t.Errorf("before the first topology: got %q, want no known primary", got)
 	}
@@ -65,7 +65,7 @@ func TestPrimaryDiscoverySurvivesRestarts(t *testing.T) {
 	}
 	active, _ := r.paired()
 	r.signal(active, syscall.SIGKILL)
-	r.until("it answers as the one before", func() bool { return r.named() == two.Address })
+	r.until("the new guard to name the same primary", func() bool { return r.named() == two.Address })
 
 	tell(two, guard.Boottime())
 	if got := r.named(); got != "" {
@@ -77,6 +77,6 @@ func TestPrimaryDiscoverySurvivesRestarts(t *testing.T) {
 		`{"running": true, "role": "primary"}`:                   "",
 	} {
 		must(t, os.WriteFile(filepath.Join(r.dir, "instance.json"), []byte(instance), 0o600))
-		r.until("the database here vouches for itself: "+instance, func() bool { return r.named() == want })
+		r.until("an answer based on the local status "+instance, func() bool { return r.named() == want })
 	}
 }

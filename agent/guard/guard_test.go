@@ -96,13 +96,13 @@ func must(t *testing.T, err error) {
 // until polls until ok returns true.
 func (r *rig) until(what string, ok func() bool) {
 	r.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
+	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
 		select {
 		case <-tick.C:
 		case <-r.ctx.Done():
-			r.Fatalf("in vain: %s", what)
+			r.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -206,7 +206,7 @@ func (r *rig) signal(pid int, sig syscall.Signal) {
 func (r *rig) dies(deadline time.Duration) {
 	r.Helper()
 	var seen time.Duration
-	r.until("the database's end", func() bool {
+	r.until("the database to exit", func() bool {
 		dead := !r.alive()
 		seen = guard.Boottime()
 		return dead
@@ -240,7 +240,7 @@ func (r *rig) marked(epoch uint64) {
 
 func (r *rig) passes(deadline time.Duration) {
 	r.Helper()
-	r.until("the time", func() bool { return guard.Boottime() > deadline })
+	r.until("the deadline", func() bool { return guard.Boottime() > deadline })
 }
 
 func TestDatabaseIsKilledAtDeadline(t *testing.T) {
@@ -325,7 +325,7 @@ func TestFenceWithoutMarker(t *testing.T) {
 	r.dies(deadline)
 	for range 3 {
 		r.startDB()
-		r.until("the end of what was started again", func() bool { return !r.alive() })
+		r.until("the restarted database to exit", func() bool { return !r.alive() })
 	}
 	if st := r.check(); !st.Armed || st.Fenced != 0 {
 		t.Errorf("without a marker: got %+v, want the fence under way", st)
@@ -342,7 +342,7 @@ func TestGuardSurvivesAgentExit(t *testing.T) {
 	r := newRig(t)
 	r.start()
 	must(t, r.Quit(r.ctx)) // leaves the spec without a guard
-	r.until("the guard's end", func() bool { return len(r.guards()) == 0 })
+	r.until("the guard to exit", func() bool { return len(r.guards()) == 0 })
 	agent := exec.Command(r.program, "agent", filepath.Join(r.spec.Dir, "spec.json"))
 	agent.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	agent.Stderr = os.Stderr
@@ -364,6 +364,7 @@ func TestGuardSurvivesAgentExit(t *testing.T) {
 
 // The database is killed at the deadline however and whenever the active guard dies or is stopped.
 func TestDeadlineHoldsWhenActiveGuardDies(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name string
 		sig  syscall.Signal
@@ -408,6 +409,7 @@ func TestStandbyKillsDatabaseIfActiveGuardHangs(t *testing.T) {
 }
 
 func TestDeadStandbyIsReplaced(t *testing.T) {
+	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			r := guarded(t)
@@ -495,7 +497,7 @@ func TestQuitStopsAllGuardProcesses(t *testing.T) {
 	r := guarded(t)
 	r.paired()
 	must(t, r.Quit(r.ctx))
-	r.until("the end of all guards", func() bool { return len(r.guards()) == 0 })
+	r.until("all guards to exit", func() bool { return len(r.guards()) == 0 })
 	must(t, r.Quit(r.ctx))
 	if pids := r.guards(); len(pids) > 0 {
 		t.Errorf("a second quit started %v", pids)

@@ -37,9 +37,9 @@ func TestHooksRunWhenGuardKillsPrimary(t *testing.T) {
 	heard := r.tells(`while [ -e "$0" ]; do sleep 1; done`) // hangs until the test has ended
 	r.start()
 	r.arm(3, soon())
-	r.until("the program hears of it", func() bool { return heard() != "" })
-	r.until("the database is killed", func() bool { return !r.alive() })
-	r.until("the fence is complete", func() bool { return r.check().Fenced == 3 })
+	r.until("the hook to run", func() bool { return heard() != "" })
+	r.until("the database to be killed", func() bool { return !r.alive() })
+	r.until("the fence to complete", func() bool { return r.check().Fenced == 3 })
 	if got := heard(); got != lostRole {
 		t.Errorf("heard %q, want %q", got, lostRole)
 	}
@@ -52,7 +52,7 @@ func TestHooksRunAfterInPlaceFence(t *testing.T) {
 	p.start()
 	for i, want := range []string{lostRole, lostRole + "\n" + lostRole} {
 		p.arm(2, soon())
-		p.until("the program hears of it", func() bool { return heard() == want })
+		p.until("the hook to run", func() bool { return heard() == want })
 		if i == 0 {
 			_, err := p.Disarm(p.ctx, 2)
 			must(t, err)

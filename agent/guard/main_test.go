@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 			os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
 		}
 	}
-	testflag.MinParallel(4)
+	testflag.MinParallel(8)
 	os.Exit(m.Run())
 }
 

@@ -23,6 +23,7 @@ func unhurried() time.Duration { return guard.Boottime() + 8*time.Second }
 
 // A fence that stops the server counts as a fence, not as a crash.
 func TestFenceThatStopsTheServer(t *testing.T) {
+	t.Parallel()
 	testflag.Slow(t)
 	for _, tt := range []struct {
 		name   string
@@ -33,7 +34,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 		{"after a crash", func(p *primary) { must(p.T, p.sup.Kill(p.ctx, "db")) }},
 		{"started again since", func(p *primary) {
 			p.do(model.OpFence, 1)
-			p.until("the end of the unit", func() bool { st, err := p.sup.Status(p.ctx, "db"); return err == nil && !st.Active })
+			p.until("the unit to stop", func() bool { st, err := p.sup.Status(p.ctx, "db"); return err == nil && !st.Active })
 			p.startDatabase()
 		}},
 	} {
@@ -56,7 +57,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 			}
 			if !up {
 				var unit systemd.UnitStatus
-				p.until("the end of the unit", func() bool { unit, _ = p.sup.Status(p.ctx, "db"); return !unit.Active })
+				p.until("the unit to stop", func() bool { unit, _ = p.sup.Status(p.ctx, "db"); return !unit.Active })
 				if unit.Ending() != systemd.ResultSuccess {
 					t.Errorf("the unit exited with %s, want success", unit.Ending())
 				}
@@ -83,6 +84,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 
 // A lagging replica delays the shutdown. The server is killed at the deadline, and not before.
 func TestShutdownHasUntilTheDeadline(t *testing.T) {
+	t.Parallel()
 	testflag.Slow(t)
 	for _, late := range []bool{false, true} {
 		t.Run(fmt.Sprintf("too late %t", late), func(t *testing.T) {
@@ -103,14 +105,14 @@ func TestShutdownHasUntilTheDeadline(t *testing.T) {
 			must(t, p.client.Put(p.ctx, "lacking", "1"))
 			deadline := unhurried()
 			p.arm(1, deadline)
-			p.until("the fence's begin", func() bool {
+			p.until("the fence to begin", func() bool {
 				in, err := p.engine.Status(p.ctx)
 				return err == nil && !in.Writable
 			})
 			if !late {
 				must(t, replica.Close())
 			}
-			p.until("its end", func() bool { return !p.alive() })
+			p.until("the fence to end", func() bool { return !p.alive() })
 			if now := guard.Boottime(); late && now < deadline {
 				t.Errorf("the server exited %v before the deadline, although a streaming replica is behind", deadline-now)
 			}

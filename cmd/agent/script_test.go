@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 	for _, name := range []string{"FERRYMAN_REAL_SERVERS", "FERRYMAN_NDB", "FERRYMAN_LAB"} {
 		os.Unsetenv(name)
 	}
+	testflag.MinParallel(4)
 	testscript.Main(m, map[string]func(){"ferryman": main})
 }
 

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
@@ -17,7 +18,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "demodb" {
 		os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
 	}
-	testflag.MinParallel(4)
+	testflag.MinParallel(8)
 	os.Exit(m.Run())
 }
 
@@ -50,6 +51,7 @@ func suite(t *testing.T, engine func(dbhooks.Config) dbhooks.Engine) conformance
 	s := conformance.Suite{
 		New: engine,
 		Put: func(ctx context.Context, cfg dbhooks.Config, key, value string) error {
+			time.Sleep(time.Millisecond) // or the suite's writers would use every core
 			c := demodb.Dial(cfg.Address)
 			defer c.Close()
 			return c.Put(ctx, key, value)

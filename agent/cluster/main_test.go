@@ -1,0 +1,14 @@
+package cluster_test
+
+import (
+	"os"
+	"testing"
+
+	"ferryman/internal/testing/testflag"
+)
+
+// The tests over gRPC cannot use virtual time, and mostly wait for elections.
+func TestMain(m *testing.M) {
+	testflag.MinParallel(8)
+	os.Exit(m.Run())
+}
