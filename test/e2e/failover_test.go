@@ -55,6 +55,7 @@ func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 	t.Parallel()
 	moves, hooks := newVirtualIP(t)
 	c, rec := startRecorded(t, keepLostHosts+hooks)
+	rec.WriteDensely()
 	runScenarios(t, []scenario{
 		{"the virtual IP follows the primary", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(3, 20)) }},

@@ -150,7 +150,7 @@ func (l *registerClients) run(ctx context.Context, id int, random *rand.Rand) {
 		case <-ctx.Done():
 			return
 		}
-		pause.Reset(harness.WriteInterval)
+		pause.Reset(harness.DenseInterval)
 		addrs := l.addrs()
 		if len(addrs) == 0 {
 			continue

@@ -14,7 +14,8 @@ import (
 // startRecorder starts a client that writes to every instance until the test ends.
 func (c *localCluster) startRecorder(t *testing.T, name string, least harness.Outcome, open func(addr string) harness.Putter) *harness.Recorder {
 	t.Helper()
-	load := harness.Load{Writers: 1, Interval: harness.WriteInterval, Reports: 50 * time.Millisecond, Alone: c.visitor != nil}
+	load := harness.UsualLoad
+	load.Alone = c.visitor != nil
 	return load.Start(t, c.Cluster.Report, name, least, open)
 }
 

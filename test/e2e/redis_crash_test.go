@@ -32,6 +32,7 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 func crashAllHostsAndBoot(t *testing.T, orders [][]int) {
 	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
 	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
+	plain.WriteDensely()
 	var ends []time.Time
 	for _, order := range orders {
 		before := c.awaitFailoverReady(t)

@@ -102,6 +102,7 @@ func TestRedisDataLossStaysWithinBounds(t *testing.T) {
 	c.publish(t)
 	c.awaitFailoverReady(t)
 	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
+	plain.WriteDensely()
 	runScenarios(t, []scenario{
 		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(2, 10)) }}, // includes the initial primary
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(2, 10)) }},

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,6 +24,7 @@ type Recorder struct {
 	open   func(addr string) Putter
 	Least  Outcome // the lowest outcome that counts as success
 	load   Load
+	dense  atomic.Bool
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 	// Visitor connects in the direct way if the Putter is Visitable. A test adds the other ways
@@ -45,11 +47,14 @@ type Putter interface {
 	Close()
 }
 
-// The default pace of each writer. Without a pause, refused writes alone would use up the CPU that
-// the cluster needs.
 const (
-	WriteInterval = time.Millisecond
-	WriteTimeout  = time.Second // for one write
+	// WriteInterval is the usual pause between two writes of one writer.
+	WriteInterval = 10 * time.Millisecond
+	// DenseInterval is for tests that look for an overlap of two primaries, or measure a loss. At
+	// this pace, the writes take about as much CPU as the cluster.
+	DenseInterval = time.Millisecond
+	// WriteTimeout limits one write.
+	WriteTimeout = time.Second
 )
 
 // Load sets the rate of a Recorder.
@@ -60,12 +65,16 @@ type Load struct {
 	Alone    bool          // without a Visitor, as in a benchmark or if the test has its own
 }
 
+// UsualLoad suits a test that has no reason for another rate.
+var UsualLoad = Load{Writers: 1, Interval: WriteInterval, Reports: 200 * time.Millisecond}
+
 // StartRecorder starts writing to every instance that the reports list, until the test ends.
 func StartRecorder(t *testing.T, report ReportSource, name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
-	return Load{Writers: 1, Interval: WriteInterval, Reports: 50 * time.Millisecond}.Start(t, report, name, least, open)
+	return UsualLoad.Start(t, report, name, least, open)
 }
 
+// Start is like StartRecorder, with this load.
 func (p Load) Start(t *testing.T, report ReportSource, name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
@@ -81,6 +90,10 @@ func (p Load) Start(t *testing.T, report ReportSource, name string, least Outcom
 	return rec
 }
 
+// WriteDensely shortens the pause between writes to DenseInterval.
+func (rec *Recorder) WriteDensely() { rec.dense.Store(true) }
+
+// Stop ends all writes and connections.
 func (rec *Recorder) Stop() {
 	rec.cancel()
 	rec.work.Wait()
@@ -195,11 +208,14 @@ func (rec *Recorder) write(ctx context.Context, addr string, first int) {
 			rec.last = a.Answered
 		}
 		rec.Mu.Unlock()
-		if a.Succeeded() {
-			pause.Reset(rec.load.Interval)
-		} else {
-			pause.Reset(2 * rec.load.Interval)
+		interval := rec.load.Interval
+		if rec.dense.Load() {
+			interval = DenseInterval
 		}
+		if !a.Succeeded() {
+			interval *= 2
+		}
+		pause.Reset(interval)
 	}
 }
 

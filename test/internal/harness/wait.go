@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/internal/sandbox"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -19,6 +20,9 @@ var (
 	// Slow suits checks that start a process or open a database connection.
 	Slow = Wait{Timeout: sandbox.Timeout, Interval: 250 * time.Millisecond}
 )
+
+// maxRest limits the pause that a slow check earns.
+const maxRest = 100 * time.Millisecond
 
 // progressInterval is the time between the log lines of a long wait for a report.
 const progressInterval = 30 * time.Second
@@ -62,16 +66,15 @@ func (w Wait) ForReport(t testing.TB, what string, source ReportSource, cond Con
 func (w Wait) poll(ctx context.Context, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Timeout)
 	defer cancel()
-	ticker := time.NewTicker(w.Interval)
-	defer ticker.Stop()
 	for {
+		began := time.Now()
 		err := check(ctx)
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		// Without a longer pause, a costly check would keep a core busy.
+		took := time.Since(began)
+		if !wait.Sleep(ctx, max(w.Interval-took, min(3*took, maxRest))) {
 			return err
 		}
 	}
