@@ -158,7 +158,8 @@ func printJobs(out io.Writer, jobs []job, parallel int) error {
 		}
 		fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", j.name, j.seconds, cpu, cmp.Or(j.reason, j.tier.String()))
 	}
-	fmt.Fprintf(w, "~ marks an estimate; the total is ~%.0f min, without setup and compilation\n",
-		estimate(jobs, parallel).Minutes())
+	automatic := filter(jobs, func(j job) bool { return j.tier != manual })
+	fmt.Fprintf(w, "~ marks an estimate; the core and rotating jobs take ~%.0f min, without setup and compilation\n",
+		estimate(automatic, parallel).Minutes())
 	return w.Flush()
 }

@@ -111,6 +111,22 @@ const (
 	failoverTests = "RepeatedFailoversAndSwitchovers SingleAndDoubleProcessFaults FailoverWithoutAPIServer " +
 		"PrimaryIsReadOnlyWithoutQuorum ReadsAndWritesAreLinearizable LinearizabilityModelDetectsStaleReads "
 	agentUpgradeTests = "AgentsUpgradeThemselves StateFormatIsRaisedAfterLastAgentUpgrade "
+
+	// The PostgreSQL engine's tests that depend on what differs between major versions: the formats
+	// of WAL and pg_control, catalogs, parameters, log messages, and the options of pg_rewind,
+	// pg_basebackup and pgBackRest. The other tests run on one version.
+	versionSensitiveTests = "Conformance Adoption AccessRules LocaleEncodingAndChecksums SynchronousReplication " +
+		"Rewind RewindCrashedServers CloneFromAStandby TablespacesAreCopied PointInTimeRecovery " +
+		"PositionOnDiskIncludesWALAfterTheCheckpoint PositionOfStandbyOnRecycledSegment ReceivedLSNInsideARecord " +
+		"PrimaryThatLostWALStartsANewTimeline FailoverArchivesTheBacklog ReplicaBeyondWALRetentionIsRecloned " +
+		"MonitoringDetailMatchesTheServers " +
+		"CommonParametersAreAccepted UnusableParametersAreRejected LimitsAreLoweredOnThePrimaryFirst " +
+		"ParameterPauseIsNotMistakenForTheRecoveryTarget PreflightRefusesTheCurvesThatBreakTheHandshake " +
+		"ChangesKeepOutputPluginsUsable LogicalSlots CopySkipsNoChange UnusableCopyIsDroppedBeforeAPromotion " +
+		"SlotsOutliveTheirPrimary StrandedSlotsRetainLimitedWAL LostSlotIsDroppedAndItsStandbyNeedsAClone " +
+		"ManagedBackupOnReplica ManagedBackupRestoresCluster ManagedBackupRestoreReportsWhatTheWALHasAdded " +
+		"ManagedBackupVerificationFindsCorruption ManagedBackupRangeEndsAtDamagedWAL " +
+		"ManagedBackupBeforeDropDatabase ManagedBackupFindsRestorePointsAndTransactions"
 )
 
 // table lists every stage. Core stages start in this order, as far as they fit beside each other.
@@ -232,14 +248,15 @@ var table = []stage{
 
 	// PostgreSQL.
 	{name: "PostgreSQL engine", covers: postgresCode + "^dbhooks/", suite: postgresEngine,
-		skip:     "ManagedBackup.* MajorRehearsal.* PreflightFindsAnotherMajorVersion",
-		variants: [][2]string{postgres15, postgres17, postgres18, postgres19}},
-	// The last three need ICU, which this build lacks, or pg_backup_start.
-	{name: "PostgreSQL 14 engine", covers: postgresCode + "^dbhooks/", suite: postgresEngine, needs: postgres14[1],
-		skip: "ManagedBackup.* MajorRehearsal.* StandbyWithAnotherCollationLibraryIsIncompatible " +
-			"SwitchoverLossesAreReportedInAdvance CloneFromAnArchiveWithAGap"},
+		skip: "ManagedBackup.* MajorRehearsal.* PreflightFindsAnotherMajorVersion", variants: [][2]string{postgres18}},
 	{name: "PostgreSQL engine backups", covers: postgresCode + backupCode, suite: postgresEngine, tests: "ManagedBackup.*",
-		skip: ".*MajorUpgrade", variants: [][2]string{postgres14, postgres15, postgres17, postgres18, postgres19}},
+		skip: ".*MajorUpgrade", variants: [][2]string{postgres18}},
+	{name: "PostgreSQL versions", covers: postgresCode + "^dbhooks/", suite: postgresEngine,
+		tests:    versionSensitiveTests + " StandbyWithAnotherCollationLibraryIsIncompatible",
+		variants: [][2]string{postgres15, postgres17, postgres19}},
+	// This build of 14 lacks ICU.
+	{name: "PostgreSQL 14 engine", covers: postgresCode + "^dbhooks/", suite: postgresEngine, tests: versionSensitiveTests,
+		needs: postgres14[1]},
 	{name: "PostgreSQL with the newest pgBackRest", covers: postgresCode + backupCode, suite: postgresEngine,
 		tests: "ManagedBackupOnReplica ManagedBackupAcrossMajorUpgrade MajorRehearsal.* PreflightFindsAnotherMajorVersion",
 		needs: "postgresql=17 pgbackrest=19"},
@@ -307,7 +324,7 @@ var table = []stage{
 		tests: "PostgreSQLStandbyClusterOnHosts"},
 	{name: "major upgrades to 17", covers: postgresCode + majorCode, suite: e2eAsNobody, split: true,
 		needs: postgres17[1] + " agent", env: "FERRYMAN_SEED=2 FERRYMAN_ACTIONS=all",
-		tests: "MajorUpgrade MajorUpgradeOfAStandbyCluster MajorUndo.* MajorReserveRelease MajorCommands"},
+		tests: "MajorUpgrade MajorUpgradeOfAStandbyCluster MajorUndoSeeded MajorReserveRelease MajorCommands"},
 	{name: "major upgrades to 18", covers: postgresCode + majorCode, suite: e2eAsNobody, split: true, needs: postgres18[1],
 		tests: "MajorUpgradeWithOneTwoAndFiveNodes MajorUndoReportsLosses MajorUndoSeeded",
 		env:   "FERRYMAN_SEED=3 FERRYMAN_ACTIONS=all"},
@@ -327,7 +344,7 @@ var table = []stage{
 	{name: "NDB demo", covers: ndbCode + "demo|sandbox", script: "scripts/lab/demo ndb", needs: "ndb"},
 	{name: "NDB adoption on hosts", covers: ndbCode + hostCode, suite: ndbHosts(3), tests: "NDBAdoption"},
 	{name: "NDB on four hosts", covers: ndbCode + agentCode, suite: ndbHosts(4), split: true, needs: "ndb-restore s3",
-		tests: "NDBGuide NDBBadInput NDBFailures NDBUpgradeWithNodesKilled NDBRestore"},
+		tests: "NDBBadInput NDBFailures NDBUpgradeWithNodesKilled NDBRestore"},
 	{name: "NDB on Debian 13", covers: ndbCode + hostCode, suite: ndbHosts(4), tests: "NDBGuide", needs: "image=trixie ndb-restore s3"},
 	{name: "NDB turns on hosts", covers: ndbCode + turnCode, suite: ndbHosts(4), tests: "NDBHostsTakeTurns"},
 	{name: "NDB on six hosts", covers: ndbCode + agentCode, suite: ndbHosts(6), split: true, tests: "NDBGrowth NDBReplacement"},
@@ -340,6 +357,9 @@ var table = []stage{
 			"single-user,stop-management-by-hand,backup,host-returns:3,ddl-while-sql-node-starts"},
 
 	// Benchmarks, soak tests and longer variants.
+	{name: "PostgreSQL engine in full", tier: manual, suite: postgresEngine,
+		skip:     "MajorRehearsal.* .*MajorUpgrade PreflightFindsAnotherMajorVersion",
+		variants: [][2]string{postgres15, postgres17, postgres19}},
 	{name: "fuzz", tier: manual, script: "scripts/fuzz"},
 	{name: "large search", tier: manual, suite: search, flags: "-search.bound=3"},
 	{name: "simulation with new seeds", tier: manual, suite: simulation, tests: "World",
