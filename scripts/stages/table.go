@@ -124,6 +124,8 @@ const (
 		"ParameterPauseIsNotMistakenForTheRecoveryTarget PreflightRefusesTheCurvesThatBreakTheHandshake " +
 		"ChangesKeepOutputPluginsUsable LogicalSlots CopySkipsNoChange UnusableCopyIsDroppedBeforeAPromotion " +
 		"SlotsOutliveTheirPrimary StrandedSlotsRetainLimitedWAL LostSlotIsDroppedAndItsStandbyNeedsAClone " +
+		"ParametersMustFitTheData BlockedLoginsAreReported ExhaustedConnectionsAreReported " +
+		"SwitchoverWithAHungArchive RewindLeavesTheHostsFiles " +
 		"ManagedBackupOnReplica ManagedBackupRestoresCluster ManagedBackupRestoreReportsWhatTheWALHasAdded " +
 		"ManagedBackupVerificationFindsCorruption ManagedBackupRangeEndsAtDamagedWAL " +
 		"ManagedBackupBeforeDropDatabase ManagedBackupFindsRestorePointsAndTransactions"
@@ -252,7 +254,7 @@ var table = []stage{
 	{name: "PostgreSQL engine backups", covers: postgresCode + backupCode, suite: postgresEngine, tests: "ManagedBackup.*",
 		skip: ".*MajorUpgrade", variants: [][2]string{postgres18}},
 	{name: "PostgreSQL versions", covers: postgresCode + "^dbhooks/", suite: postgresEngine,
-		tests:    versionSensitiveTests + " StandbyWithAnotherCollationLibraryIsIncompatible",
+		tests:    versionSensitiveTests + " StandbyWithAnotherCollationLibraryIsIncompatible SwitchoverLossesAreReportedInAdvance",
 		variants: [][2]string{postgres15, postgres17, postgres19}},
 	// This build of 14 lacks ICU.
 	{name: "PostgreSQL 14 engine", covers: postgresCode + "^dbhooks/", suite: postgresEngine, tests: versionSensitiveTests,
