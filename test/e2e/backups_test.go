@@ -322,7 +322,11 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 	c := startBackupCluster(t, engine, unencrypted(t), t.TempDir())
 	target := c.backUp(t, "good")
 
-	for _, op := range []model.Op{model.OpRestoreCopy, model.OpFence} {
+	var cancelled []model.Op
+	if slices.Contains(victims, "agent") { // these cases have no victim, so one test is enough
+		cancelled = []model.Op{model.OpRestoreCopy, model.OpFence}
+	}
+	for _, op := range cancelled {
 		t.Run("cancel during "+string(op), func(t *testing.T) {
 			c.put(t, "kept")
 			before := c.awaitFailoverReady(t)

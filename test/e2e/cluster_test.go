@@ -189,7 +189,7 @@ func (c *localCluster) setVersion(t *testing.T, version string) {
 }
 
 var (
-	defaultWait = harness.Wait{Timeout: sandbox.Timeout, Interval: 50 * time.Millisecond}
+	defaultWait = harness.Wait{Timeout: sandbox.Timeout, Interval: 100 * time.Millisecond}
 	// longWait allows for cloning a database on a busy machine.
 	longWait = harness.Wait{Timeout: 2 * sandbox.Timeout, Interval: 250 * time.Millisecond}
 )

@@ -41,6 +41,7 @@ func TestRedisManualFailover(t *testing.T) {
 	c := newCluster(t, realRedis(t), "")
 	c.bootstrap(t)
 	everywhere := c.startRecorder(t, "a", harness.Accepted, openRedis(false))
+	everywhere.WriteDensely()
 	for range harness.Rounds(3, 20) {
 		before := c.settle(t)
 		host, port, _ := net.SplitHostPort(serviceAddress(before, anyReplica(before)))

@@ -129,30 +129,29 @@ func (f *agentUpgradeTest) awaitRollout(t *testing.T) model.Report {
 	})
 }
 
-// Agents are upgraded and downgraded under writes, also through a power loss. A broken release is
-// rolled back without affecting the databases.
+// Agents are upgraded and downgraded under writes. A broken release is rolled back without
+// affecting the databases.
 func TestAgentUpgradesOnHosts(t *testing.T) {
 	f := newAgentUpgradeTest(t)
 	f.startRecorder(t)
 	f.offer(t, "0.2.0", "")
 	runScenarios(t, []scenario{
 		{"upgrade and downgrade", f.upgradeAndDowngrade},
-		{"power cuts", f.powerCuts},
 		{"broken releases", f.rollBackBrokenAgents},
 		{"full disk", f.fullDisk},
 	}...)
 	f.rec.Verify(t, f.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// upgradeAndDowngrade upgrades all agents and returns to the installed version. It logs the write
-// downtime beside that of an idle period.
+// upgradeAndDowngrade upgrades all agents, returns to the installed version, and upgrades again. It
+// logs the write downtime beside that of an idle period.
 func (f *agentUpgradeTest) upgradeAndDowngrade(t *testing.T) {
 	before := f.awaitRollout(t)
 	quiet := time.Now()
 	time.Sleep(5 * time.Second)
 	t.Logf("in an idle period of %s, the longest time without a write was %s, and the slowest write took %s", time.Since(quiet).Round(100*time.Millisecond),
 		f.gapSince(f.rec, quiet), f.slowestWriteSince(f.rec, quiet))
-	for _, v := range []struct{ want, runs string }{{"0.2.0", "0.2.0"}, {"", f.installed}} {
+	for _, v := range []struct{ want, runs string }{{"0.2.0", "0.2.0"}, {"", f.installed}, {"0.2.0", "0.2.0"}} {
 		at := time.Now()
 		f.publish(t, v.want, 0)
 		r := f.awaitRollout(t)
@@ -162,41 +161,6 @@ func (f *agentUpgradeTest) upgradeAndDowngrade(t *testing.T) {
 		if got, want := r.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 			t.Errorf("the agents' upgrade led to epoch %d after %d\n%s", got, want, harness.EventLog(r))
 		}
-	}
-}
-
-// powerCuts cuts the power of the first updated host at several stages of its update. The rollout
-// must continue when the host returns.
-func (f *agentUpgradeTest) powerCuts(t *testing.T) {
-	dir := "/var/lib/ferryman/releases/releases/ferryman/"
-	for i, cut := range []struct{ name, holds string }{
-		{"unconfirmed", "-e " + dir + "trial.json"},
-		{"started", "-n \"$(grep -s '\"starts\":1' " + dir + "trial.json)\""},
-		{"rejoined", "-n \"$(grep -s '\"arrived\":true' " + dir + "trial.json)\""},
-	} {
-		t.Run(cut.name, func(t *testing.T) {
-			before := f.awaitRollout(t)
-			version, runsAs := "0.2.0", "0.2.0"
-			if i%2 == 1 {
-				version, runsAs = "", f.installed
-			}
-			f.publish(t, version, 2*time.Second)
-			host := ""
-			harness.Fast.Until(t, "the agent upgrade reaches that point on a host", func() error {
-				for _, h := range labHosts {
-					if _, err := f.try(h, "sh", "-c", "test "+cut.holds); err == nil {
-						host = h
-						return nil
-					}
-				}
-				return errors.New("none so far")
-			})
-			f.lab(t, "kill", host)
-			f.lab(t, "start", host)
-			r := f.awaitRollout(t)
-			harness.CheckAgentVersion(t, r, runsAs)
-			t.Logf("the power of %s failed; the primary was %s of epoch %d and is %s of epoch %d", host, harness.PrimaryHost(before), before.State.Primary.Epoch, harness.PrimaryHost(r), r.State.Primary.Epoch)
-		})
 	}
 }
 

@@ -43,6 +43,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	s.bootstrap(t, page[1], create[1], page[2]+create[2])
 	s.await(t, "the existing database is detected", harness.WaitsWith("foreign-data"))
 	early := harness.StartRecorder(t, s.report, "early", harness.Acknowledged, openPostgres) // before there is any epoch
+	early.WriteDensely()
 	for line := range strings.Lines(page[3]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
 		t.Log(s.ferryman(t, first, strings.TrimSpace(command)))

@@ -21,7 +21,7 @@ var (
 	Slow = Wait{Timeout: sandbox.Timeout, Interval: 250 * time.Millisecond}
 )
 
-// maxRest limits the pause that a slow check earns.
+// maxRest limits the extra pause after a slow check.
 const maxRest = 100 * time.Millisecond
 
 // progressInterval is the time between the log lines of a long wait for a report.
