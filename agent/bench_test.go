@@ -36,7 +36,7 @@ func benchmarkLeader(b *testing.B, n int) {
 	l := newLab(b, 1, names...)
 	b.Cleanup(l.close)
 	began := time.Now()
-	l.hosts["n1"].found()
+	l.hosts["n1"].allowBootstrap()
 	for _, h := range l.hosts {
 		pprof.Do(context.Background(), pprof.Labels("agent", h.name), func(context.Context) { h.start() })
 	}

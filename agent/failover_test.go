@@ -330,7 +330,7 @@ func TestADatabaseThatIsNotAdoptedYetIsLeftAlone(t *testing.T) {
 	inLab(t, 40, three, func(t *testing.T, l *lab) {
 		h := l.hosts["n2"]
 		l.stands(h)
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		for _, h := range l.hosts {
 			h.start()
 		}
@@ -360,7 +360,7 @@ func TestADatabaseThatIsNotAdoptedYetIsNotStarted(t *testing.T) {
 	inLab(t, 41, three, func(t *testing.T, l *lab) {
 		h := l.hosts["n2"]
 		l.stands(h)
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		for _, h := range l.hosts {
 			h.start()
 		}
@@ -580,7 +580,7 @@ func (l *lab) ask(r model.Request) error {
 func TestFailoverWithTwoDatabasesAndWitness(t *testing.T) {
 	inLab(t, 58, three, func(t *testing.T, l *lab) {
 		l.hosts["n3"].cfg.Node.Witness = true
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		for _, h := range l.hosts {
 			h.start()
 		}

@@ -135,7 +135,7 @@ func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 		l.until("a leader", time.Minute, func(model.Report) bool { return true })
 		l.mustAsk(model.Request{Kind: model.RequestFailover, Dead: true})
 		l.replaced(before, 5*time.Minute)
-		l.holds()
+		l.checkInvariants()
 	})
 }
 
@@ -163,7 +163,7 @@ func TestFailsafeUnderRandomFaults(t *testing.T) {
 					}
 					for range 1 + rng.IntN(160) {
 						time.Sleep(50 * time.Millisecond)
-						l.holds()
+						l.checkInvariants()
 					}
 				}
 			})

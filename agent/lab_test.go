@@ -179,8 +179,8 @@ func (h *host) certify(life time.Duration) {
 	}
 }
 
-// found allows the host to bootstrap the cluster.
-func (h *host) found() {
+// allowBootstrap allows the host to bootstrap the cluster.
+func (h *host) allowBootstrap() {
 	if err := cluster.WriteMarker(h.dir, cluster.Marker{Cluster: "orders"}); err != nil {
 		h.lab.t.Fatal(err)
 	}
@@ -312,7 +312,7 @@ func (l *lab) until(what string, limit time.Duration, ok func(model.Report) bool
 		if time.Now().After(deadline) {
 			l.t.Fatalf("after %v of virtual time, still waiting for: %s\n%s", limit, what, describe(r, leads))
 		}
-		l.holds()
+		l.checkInvariants()
 		time.Sleep(100 * time.Millisecond)
 	}
 }
@@ -400,8 +400,8 @@ func (l *lab) others(h *host) (list []*host) {
 	return list
 }
 
-// holds fails the test if an invariant is violated.
-func (l *lab) holds() {
+// checkInvariants fails the test if an invariant is violated.
+func (l *lab) checkInvariants() {
 	l.t.Helper()
 	if p := l.db.Primaries(); len(p) > 1 {
 		l.t.Fatalf("%q accept writes at the same time", p)
@@ -411,7 +411,7 @@ func (l *lab) holds() {
 // form starts the hosts and waits until they are one cluster.
 func (l *lab) form() (model.Report, *host) {
 	l.t.Helper()
-	l.hosts["n1"].found()
+	l.hosts["n1"].allowBootstrap()
 	for _, h := range l.hosts {
 		h.start()
 	}

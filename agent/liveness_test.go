@@ -155,7 +155,7 @@ func TestWatchdogPingsStopWhileALoopHangs(t *testing.T) {
 				s, h := &stuck{}, l.hosts["n1"]
 				h.change = func(d *agent.Deps) { test.change(d, s) }
 				if test.found {
-					h.found()
+					h.allowBootstrap()
 				}
 				h.start()
 				if test.found {

@@ -9,15 +9,15 @@ import (
 	"ferryman/internal/testing/testflag"
 )
 
-// TestMain trades memory for time: in virtual time, the agents do little else than allocate.
+// TestMain collects garbage less often, because the simulated agents allocate much.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400)
 	testflag.MinParallel(4)
 	os.Exit(m.Run())
 }
 
-// memoryDir is like t.TempDir, but prefers a file system in memory. Virtual time stands still
-// while a simulated host waits for fsync.
+// memoryDir is like t.TempDir, but prefers a file system in memory. An fsync costs real time,
+// which virtual time cannot skip.
 func memoryDir(t testing.TB) string {
 	t.Helper()
 	const shm, enough = "/dev/shm", 1 << 30 // with less, the agents would report a lack of space

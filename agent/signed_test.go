@@ -80,7 +80,7 @@ rollout: {canary: 0, minHealthy: 1s}
 // formSigned forms a cluster whose hosts trust the keys, with a desired state of generation 1.
 func (l *lab) formSigned(keys ...byte) (model.Report, *host) {
 	l.t.Helper()
-	l.hosts["n1"].found()
+	l.hosts["n1"].allowBootstrap()
 	for _, h := range l.hosts {
 		h.start()
 	}
@@ -165,7 +165,7 @@ func TestCompromisedAPIServerCanOnlyWithholdUpdates(t *testing.T) {
 				l.doc.set(string(raw))
 			}
 			time.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
-			l.holds()
+			l.checkInvariants()
 		}
 		after, _ := l.until("calm", time.Minute, settled(3))
 		if after.State.LastStep != before.State.LastStep || after.State.Primary != before.State.Primary || len(after.State.Members) != 3 {
@@ -277,7 +277,7 @@ func (l *lab) lead(h *host) {
 func TestKeysAreIntroducedAndRotated(t *testing.T) {
 	inLab(t, 33, three, func(t *testing.T, l *lab) {
 		text := document(3, 1, "")
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		for _, h := range l.hosts {
 			h.start()
 		}

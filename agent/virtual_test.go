@@ -223,7 +223,7 @@ func TestAStepRunsOnceAlthoughTheLeaderChanges(t *testing.T) {
 			}
 			return 0
 		})
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		for _, name := range three {
 			l.hosts[name].start()
 		}
@@ -486,7 +486,7 @@ func TestRejectedDesiredStateIsReportedOnce(t *testing.T) {
 
 func TestMissingDatabaseIsNotAdopted(t *testing.T) {
 	inLab(t, 16, []string{"n1"}, func(t *testing.T, l *lab) {
-		l.hosts["n1"].found()
+		l.hosts["n1"].allowBootstrap()
 		l.hosts["n1"].start()
 		_, h := l.until("its database is looked at", time.Minute, func(r model.Report) bool { return r.View.Nodes[r.View.Self].Known })
 		b, _ := h.backend()
@@ -644,7 +644,7 @@ func (c *chaos) publish() {
 // instance.
 func (c *chaos) pass(turns int) {
 	for range turns {
-		c.holds()
+		c.checkInvariants()
 		if c.automatic {
 			c.writes++
 			for _, name := range five {

@@ -191,7 +191,7 @@ func (r *rig) armLikeOldAgent(epoch uint64, deadline time.Duration) {
 	}
 	must(r.T, json.NewDecoder(bufio.NewReader(conn)).Decode(&reply))
 	if !reply.Armed || reply.Error != "" {
-		r.Fatalf("arm as before: got %+v", reply)
+		r.Fatalf("arm as an older agent: got %+v", reply)
 	}
 }
 

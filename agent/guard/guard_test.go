@@ -279,7 +279,7 @@ func TestDeadlineCanOnlyBeExtended(t *testing.T) {
 	r.fenced(2)
 }
 
-func TestDisarm(t *testing.T) {
+func TestDisarmedGuardLeavesDatabaseRunning(t *testing.T) {
 	r := guarded(t)
 	deadline := soon()
 	r.arm(2, deadline)
@@ -316,7 +316,7 @@ func TestOldEpochsAreRefused(t *testing.T) {
 }
 
 // While the marker cannot be written, every database process that starts is killed.
-func TestFenceWithoutMarker(t *testing.T) {
+func TestRestartsAreKilledUntilMarkerIsWritten(t *testing.T) {
 	r := newRig(t)
 	must(t, os.WriteFile(r.spec.Marker, nil, 0o600)) // a file blocks the marker's directory
 	r.start()
@@ -558,7 +558,7 @@ func TestGuardUnderSystemdHasNoStandby(t *testing.T) {
 }
 
 // The guard pings the systemd watchdog, armed or not, only while its fencing loop makes progress.
-func TestWatchdog(t *testing.T) {
+func TestWatchdogIsPingedOnlyWhileFencingLoopRuns(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "guard") // a socket's path must be short
@@ -619,15 +619,15 @@ func TestWatchdog(t *testing.T) {
 			select {
 			case <-tick.C:
 			case <-late:
-				t.Fatalf("in vain: %s", what)
+				t.Fatalf("timed out waiting for %s", what)
 			}
 		}
 	}
-	until("that it hangs", func() bool { return alive(ctx) != nil })
+	until("the fencing loop to hang", func() bool { return alive(ctx) != nil })
 	reader, err := os.OpenFile(stuck, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	must(t, err)
 	defer reader.Close()
-	until("that it goes on", func() bool { return alive(ctx) == nil })
+	until("the fencing loop to resume", func() bool { return alive(ctx) == nil })
 	cancel()
 	must(t, <-ended)
 }

@@ -18,7 +18,7 @@ import (
 	"ferryman/systemd"
 )
 
-// unhurried allows a whole second for the fence, for loaded machines.
+// unhurried returns a deadline that leaves a loaded machine one second for the fence.
 func unhurried() time.Duration { return guard.Boottime() + 8*time.Second }
 
 // A fence that stops the server counts as a fence, not as a crash.
@@ -83,7 +83,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 }
 
 // A lagging replica delays the shutdown. The server is killed at the deadline, and not before.
-func TestShutdownHasUntilTheDeadline(t *testing.T) {
+func TestSlowShutdownIsKilledOnlyAtDeadline(t *testing.T) {
 	t.Parallel()
 	testflag.Slow(t)
 	for _, late := range []bool{false, true} {

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 func TestConformance(t *testing.T) { conformance.Run(t, suite(t, newEngine)) }
 
 // Runs the suite against a demodb whose fence stops the server.
-func TestConformanceWhereAFenceStops(t *testing.T) {
+func TestConformanceWhenFenceStopsServer(t *testing.T) {
 	testflag.Slow(t)
 	conformance.Run(t, suite(t, func(cfg dbhooks.Config) dbhooks.Engine {
 		cfg.Extra = map[string]string{"fence": "stop"}

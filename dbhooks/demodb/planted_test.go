@@ -96,8 +96,8 @@ func TestSuiteFindsPlantedBugs(t *testing.T) {
 		t.Skip("this is the run with a planted bug")
 	}
 	for bug, finder := range map[string]string{
-		"a fence kills": "TestConformanceWhereAFenceStops/FenceWaitsForReplicas",
-		"one that is down tells more than it holds": "TestConformanceWhereAFenceStops/ReportsPositionWhenStopped",
+		"a fence kills": "TestConformanceWhenFenceStopsServer/FenceWaitsForReplicas",
+		"one that is down tells more than it holds": "TestConformanceWhenFenceStopsServer/ReportsPositionWhenStopped",
 
 		"fence does not stop writes": "FenceIsFinalAndDurable",
 		"verify does not wait":       "VerifyWaits",

@@ -217,8 +217,8 @@ func IsServerReply(err error) bool {
 }
 
 // IsRefusal reports whether err means that a listening server and the agent did not accept each
-// other, as opposed to a server that is down or hung. A hung server closes no connection, and with
-// TLS that is all that a server at maxclients does.
+// other, as opposed to a server that is down or hung. A closed connection counts, because a TLS
+// server at maxclients only closes it, and a hung server never does.
 func IsRefusal(err error) bool {
 	if err == nil {
 		return false

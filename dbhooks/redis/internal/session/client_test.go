@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// line is a stub connection that has only an address.
-type line struct {
+// stubConn is a stub connection that has only an address.
+type stubConn struct {
 	net.Conn
 	to string
 }
 
-func (l line) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(l.to), Port: 6379} }
+func (l stubConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(l.to), Port: 6379} }
 
 func TestRedisWithoutPasswordRefusesRemoteClients(t *testing.T) {
 	t.Parallel()
@@ -33,7 +33,7 @@ func TestRedisWithoutPasswordRefusesRemoteClients(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			db := Client{password: c.password, conn: line{to: c.to}}
+			db := Client{password: c.password, conn: stubConn{to: c.to}}
 			got := db.explain(c.err)
 			if said := strings.Contains(got.Error(), "database.password_file"); said != c.want || !errors.Is(got, c.err) {
 				t.Errorf("got %q; want it to say what to set: %v", got, c.want)
