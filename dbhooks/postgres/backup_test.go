@@ -148,7 +148,31 @@ func TestManagedBackupFailoverLeavesNoGap(t *testing.T) {
 	c.restores(model.RestoreTarget{}, "0 1 2 3 4")
 }
 
-// Situation: the repository is down until the unarchived WAL reaches its size limit.
+// PostgreSQL only logs that it could not queue a segment, and retries when it recycles the file.
+func TestManagedBackupArchivesSegmentsThatWereNotQueued(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.backUp(c.primary, true)
+	c.insert(1)
+	c.primary.awaitAnswer(c.switchSegment(), "select last_archived_wal from pg_stat_archiver")
+
+	queue := filepath.Join(c.primary.ask("show data_directory"), "pg_wal", "archive_status")
+	succeed(t, os.Chmod(queue, 0o500))
+	for _, k := range []int{2, 3} {
+		c.insert(k)
+		c.switchSegment()
+	}
+	c.primary.untilWithUpkeep("the WAL is reported as unarchived", func(in model.Instance) bool {
+		return in.Archive != nil && in.Archive.Pending > 0
+	})
+	succeed(t, os.Chmod(queue, 0o700))
+	c.insert(4)
+	c.primary.tendTwice()
+	c.prepare()
+	c.restores(model.RestoreTarget{}, "1 2 3 4")
+}
+
+// The repository is down until the unarchived WAL reaches its size limit.
 func TestManagedBackupOutageOfRepository(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, map[string]string{"ferryman.max_unarchived_wal": "40MiB"})

@@ -128,7 +128,8 @@ const (
 		"SwitchoverWithAHungArchive RewindLeavesTheHostsFiles " +
 		"ManagedBackupOnReplica ManagedBackupRestoresCluster ManagedBackupRestoreReportsWhatTheWALHasAdded " +
 		"ManagedBackupVerificationFindsCorruption ManagedBackupRangeEndsAtDamagedWAL " +
-		"ManagedBackupBeforeDropDatabase ManagedBackupFindsRestorePointsAndTransactions"
+		"ManagedBackupBeforeDropDatabase ManagedBackupFindsRestorePointsAndTransactions " +
+		"ManagedBackupArchivesSegmentsThatWereNotQueued"
 )
 
 // table lists every stage. Core stages start in this order, as far as they fit beside each other.

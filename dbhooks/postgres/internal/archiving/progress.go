@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -23,6 +24,7 @@ type Progress struct {
 	Snapshot string          // changes with every commit
 	Commit   session.Instant // on a standby, the last one that was replayed
 	Insert   wal.LSN         // on a standby, the end of the replayed WAL
+	Flushing string          // on a primary, the segment before which all WAL is on disk
 	Segment  uint64          // the size of a WAL segment
 	Waiting  int             // queued segments that the repository lacks
 	Oldest   string          // the oldest of them, without its timeline
@@ -41,13 +43,15 @@ type Progress struct {
 const progressQuery = `select json_build_object('now', extract(epoch from now()), 'standby', pg_is_in_recovery(),
 	'snapshot', pg_current_snapshot()::text, 'commit', extract(epoch from pg_last_xact_replay_timestamp()),
 	'insert', case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_insert_lsn() end,
+	'flushing', case when not pg_is_in_recovery() then pg_walfile_name(pg_current_wal_flush_lsn()) end,
 	'segment', pg_size_bytes(current_setting('wal_segment_size')),
 	'failing', case when last_failed_time > coalesce(last_archived_time, '-infinity') then last_failed_wal end,
 	'failures', failed_count, 'mode', current_setting('archive_mode'),
 	'command', current_setting('archive_command'), 'data', current_setting('data_directory'))
 from pg_stat_archiver`
 
-// Measure returns how far the server has archived to the first or the second repository.
+// Measure returns how far the server has archived to the first or the second repository. It first
+// completes the server's queue, because a segment that is not queued would pass for archived.
 func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (p Progress, err error) {
 	if err := c.Query(ctx, progressQuery, &p); err != nil {
 		return p, err
@@ -55,6 +59,9 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 	p.second, p.Scripted = second, p.Command == pgbackrest.ArchiveCommand(m.settings.ArchiveDir())
 	var marks pgbackrest.Marks
 	if p.Scripted {
+		if name := queueSkipped(p.Data, p.Flushing); name != "" {
+			p.Waiting, p.Oldest, p.Since = 1, name[8:], p.Now
+		}
 		marks = pgbackrest.ReadMarks(m.settings.RepositoryDir(second))
 	}
 	dir := statusDir(p.Data)
@@ -79,6 +86,34 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 		p.Failing = ""
 	}
 	return p, err
+}
+
+// queueSkipped queues the complete segments of the current timeline for which the server could not
+// create a status file, for example on a full disk. The server would retry only when it recycles
+// them. Segments before the first status file may be from a time when archive_mode was off.
+// It returns the first segment that it could not queue either, or "".
+func queueSkipped(data, flushing string) (failed string) {
+	if flushing == "" {
+		return ""
+	}
+	dir, archiving := statusDir(data), false
+	listed := fsutil.Entries(dir)
+	for _, name := range wal.Segments(data) {
+		if name[:8] != flushing[:8] || name >= flushing {
+			continue
+		}
+		_, ready := slices.BinarySearch(listed, name+".ready")
+		_, done := slices.BinarySearch(listed, name+".done")
+		// Look again, in the order in which the server renames and removes these files.
+		if ready || done || fsutil.HasAny(dir, name+".ready", name+".done") {
+			archiving = true
+		} else if archiving && fsutil.Exists(filepath.Join(data, wal.DirName, name)) {
+			if os.WriteFile(filepath.Join(dir, name+".ready"), nil, 0o600) != nil {
+				return name
+			}
+		}
+	}
+	return ""
 }
 
 func statusDir(data string) string { return filepath.Join(data, wal.DirName, "archive_status") }
