@@ -208,10 +208,14 @@ func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
 			return nil
 		}
 		edited, doc, err := e.review(edited, string(draft))
-		if err == nil {
+		interactive := cli.IsTerminal(c.InOrStdin())
+		switch {
+		case err == nil && e.blocked && !interactive && !e.yes && e.out == "":
+			return fmt.Errorf("%w: a preflight check has failed, so nothing was changed; fix its cause, or pass "+
+				"--yes to publish the change anyway", model.ErrRefused)
+		case err == nil:
 			return e.publish(edited, doc)
-		}
-		if !cli.IsTerminal(c.InOrStdin()) {
+		case !interactive:
 			return err
 		}
 		cli.PrintError(c.ErrOrStderr(), err)
