@@ -230,7 +230,8 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 	case k.wasRenewed(r, t) || outlived:
 		condition = "has been running since this cluster first tried to take it over" + last
 	case time.Since(t.Heartbeat) < silentAfter:
-		condition = "may still be running" + last
+		condition = "may still be running" + last + "; without another heartbeat, the takeover will " +
+			"proceed by itself after " + t.Heartbeat.Add(silentAfter).UTC().Format(time.RFC3339)
 	default:
 		return nil
 	}

@@ -95,7 +95,7 @@ func TestDamagedHeartbeatDoesNotCountAsExpired(t *testing.T) {
 	old.write("heartbeat.json", "{")
 	newSite(t, "orders-2", path).wantRefusal("takeOverFrom to orders-1")
 	old.beat()
-	newSite(t, "orders-2", path).wantRefusal("may still be running")
+	newSite(t, "orders-2", path).wantRefusal("the takeover will proceed by itself")
 }
 
 func TestFormerOwnerRequestsRepositoryCheckInsteadOfWritingHeartbeat(t *testing.T) {

@@ -78,13 +78,18 @@ func awaitsCertification(s model.State, svc model.ServiceStatus) bool {
 		(tls == nil || tls.Issuer != "")
 }
 
-// firstWait returns the planner's reason about a node, or else its first one.
+// firstWait returns the planner's reason about a node, or else its first one. It prefers a reason
+// with a remedy, because the node may wait forever for that.
 func firstWait(waits []model.Wait, node model.NodeID) string {
 	waits = slices.DeleteFunc(slices.Clone(waits), func(w model.Wait) bool { return w.Code == "complete" })
 	if len(waits) == 0 {
 		return ""
 	}
-	return waits[max(0, slices.IndexFunc(waits, func(w model.Wait) bool { return w.Node == node }))].Reason
+	i := slices.IndexFunc(waits, func(w model.Wait) bool { return w.Node == node && w.Remedy != model.Remedy{} })
+	if i < 0 {
+		i = slices.IndexFunc(waits, func(w model.Wait) bool { return w.Node == node })
+	}
+	return waits[max(0, i)].Reason
 }
 
 func withCause(cause string) string {
