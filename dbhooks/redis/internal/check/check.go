@@ -46,7 +46,7 @@ func New(cfg dbhooks.Config, dialer *session.Dialer, dir *datadir.Dir, config *s
 // never confirmed, and Redis discards it when the link closes.
 func (k *Checker) Preflight(ctx context.Context, db *local.Conn, st datadir.State, in info.Fields, args model.Args) (model.Result, error) {
 	result := in.Result()
-	// Otherwise a failover after a crash would compare the last recorded offsets instead of the data.
+	// Otherwise a failover after a crash would compare recorded offsets instead of the data.
 	if args.Alone {
 		result.Position += in.Number(info.Beyond)
 	}
