@@ -650,7 +650,7 @@ var folders = []struct {
 	}},
 	{"cmd/agent", []string{cmd + "commands"}},
 
-	{"test/internal/harness", []string{"model", "agent/state", "dbhooks/redis", "internal/sandbox"}},
+	{"test/internal/harness", []string{"model", "agent/state", "dbhooks/redis", "internal/sandbox", "internal/wait"}},
 	{"test/internal/random", nil},
 	{"test/internal/sqlmodel", nil},
 
