@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "github.com/Jille/raft-grpc-transport/proto"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 
 	"ferryman/agent/cluster"
 )
@@ -54,20 +56,19 @@ func (f *follower) AppendEntriesPipeline(s pb.RaftTransport_AppendEntriesPipelin
 	}
 }
 
-// leads returns a follower and the leader's transport to it.
+// leads returns a follower and the leader's transport to it. They are connected in memory, so that
+// virtual time can pass while they wait.
 func leads(t *testing.T, cfg cluster.Config) (f *follower, transport *cluster.GRPCTransport, send func(entries ...*raft.Log) error) {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := bufconn.Listen(1 << 16)
 	f = &follower{ended: make(chan struct{}, 100)}
 	server := grpc.NewServer(cluster.ServerOptions()...)
 	pb.RegisterRaftTransportServer(server, f)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
 	cfg.ID, cfg.Address = "n1", "127.0.0.1:1"
-	transport = cluster.NewGRPCTransport(cfg, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	transport = cluster.NewGRPCTransport(cfg, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 	t.Cleanup(func() {
 		if err := transport.Close(); err != nil {
 			t.Error(err)
@@ -82,7 +83,7 @@ func leads(t *testing.T, cfg cluster.Config) (f *follower, transport *cluster.GR
 		//lint:ignore SA1019 raft sends it yet, and its transport knows a heartbeat by it
 		req.Leader = []byte("n1:1")
 		var resp raft.AppendEntriesResponse
-		err := transport.AppendEntries("n2", raft.ServerAddress(l.Addr().String()), &req, &resp)
+		err := transport.AppendEntries("n2", "passthrough:///n2", &req, &resp)
 		if err == nil && (resp.Term != 7 || !resp.Success) {
 			t.Errorf("the answer is %+v", resp)
 		}
@@ -92,19 +93,21 @@ func leads(t *testing.T, cfg cluster.Config) (f *follower, transport *cluster.GR
 
 func TestHeartbeatsShareAStream(t *testing.T) {
 	t.Parallel()
-	f, _, send := leads(t, patient())
-	for range 5 {
-		if err := send(); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		f, _, send := leads(t, patient())
+		for range 5 {
+			if err := send(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := send(&raft.Log{Index: 1, Term: 7}); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := send(&raft.Log{Index: 1, Term: 7}); err != nil {
-		t.Fatal(err)
-	}
-	if calls, streams, beats := f.calls.Load(), f.streams.Load(), f.beats.Load(); calls != 2 || streams != 1 || beats != 4 {
-		t.Errorf("%d calls, %d messages in %d streams; want the first heartbeat and the entry by call, and 4 in one stream", calls, beats, streams)
-	}
-	<-f.ended // after the last heartbeat
+		if calls, streams, beats := f.calls.Load(), f.streams.Load(), f.beats.Load(); calls != 2 || streams != 1 || beats != 4 {
+			t.Errorf("%d calls, %d messages in %d streams; want the first heartbeat and the entry by call, and 4 in one stream", calls, beats, streams)
+		}
+		<-f.ended // after the last heartbeat
+	})
 }
 
 func TestHeartbeatsWithoutStream(t *testing.T) {
@@ -112,17 +115,19 @@ func TestHeartbeatsWithoutStream(t *testing.T) {
 	for name, err := range map[string]error{"unknown": status.Error(codes.Unimplemented, "no such method"), "broken": io.ErrUnexpectedEOF} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f, _, send := leads(t, patient())
-			refuse := func(context.Context) error { return err }
-			f.stream.Store(&refuse)
-			for range 5 {
-				if err := send(); err != nil {
-					t.Fatal(err)
+			synctest.Test(t, func(t *testing.T) {
+				f, _, send := leads(t, patient())
+				refuse := func(context.Context) error { return err }
+				f.stream.Store(&refuse)
+				for range 5 {
+					if err := send(); err != nil {
+						t.Fatal(err)
+					}
 				}
-			}
-			if calls, streams := f.calls.Load(), f.streams.Load(); calls != 5 || streams != 1 {
-				t.Errorf("%d calls and %d streams; want 5 calls, and no early retry", calls, streams)
-			}
+				if calls, streams := f.calls.Load(), f.streams.Load(); calls != 5 || streams != 1 {
+					t.Errorf("%d calls and %d streams; want 5 calls, and no early retry", calls, streams)
+				}
+			})
 		})
 	}
 }
@@ -130,35 +135,37 @@ func TestHeartbeatsWithoutStream(t *testing.T) {
 // A heartbeat to a hung peer times out, and shutdown does not wait for it.
 func TestHeartbeatToHungPeerTimesOut(t *testing.T) {
 	t.Parallel()
-	hang := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	synctest.Test(t, func(t *testing.T) {
+		hang := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 
-	cfg := cluster.NewConfig()
-	cfg.Lease = 50 * time.Millisecond
-	f, _, send := leads(t, cfg)
-	eventually(t, "a heartbeat is answered on a stream", func() bool {
-		calls := f.calls.Load()
-		return send() == nil && f.calls.Load() == calls
+		cfg := cluster.NewConfig()
+		cfg.Lease = 50 * time.Millisecond
+		f, _, send := leads(t, cfg)
+		eventually(t, "a heartbeat is answered on a stream", func() bool {
+			calls := f.calls.Load()
+			return send() == nil && f.calls.Load() == calls
+		})
+		f.stream.Store(&hang)
+		if err := send(); status.Code(err) != codes.DeadlineExceeded {
+			t.Errorf("an unanswered heartbeat: %v, want a timeout", err)
+		}
+		<-f.ended
+		eventually(t, "the next is a call", func() bool { return send() == nil })
+
+		cfg.Lease, cfg.Heartbeat, cfg.Election = time.Hour, time.Hour, time.Hour
+		f, transport, send := leads(t, cfg)
+		if err := send(); err != nil {
+			t.Fatal(err)
+		}
+		asked := make(chan struct{})
+		tell := func(ctx context.Context) error { close(asked); return hang(ctx) }
+		f.stream.Store(&tell)
+		result := make(chan error, 1)
+		go func() { result <- send() }()
+		<-asked
+		transport.Abort()
+		if err := <-result; err == nil {
+			t.Error("an unanswered heartbeat outlived its node")
+		}
 	})
-	f.stream.Store(&hang)
-	if err := send(); status.Code(err) != codes.DeadlineExceeded {
-		t.Errorf("an unanswered heartbeat: %v, want a timeout", err)
-	}
-	<-f.ended
-	eventually(t, "the next is a call", func() bool { return send() == nil })
-
-	cfg.Lease, cfg.Heartbeat, cfg.Election = time.Hour, time.Hour, time.Hour
-	f, transport, send := leads(t, cfg)
-	if err := send(); err != nil {
-		t.Fatal(err)
-	}
-	asked := make(chan struct{})
-	tell := func(ctx context.Context) error { close(asked); return hang(ctx) }
-	f.stream.Store(&tell)
-	result := make(chan error, 1)
-	go func() { result <- send() }()
-	<-asked
-	transport.Abort()
-	if err := <-result; err == nil {
-		t.Error("an unanswered heartbeat outlived its node")
-	}
 }
