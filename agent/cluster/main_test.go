@@ -7,7 +7,7 @@ import (
 	"ferryman/internal/testing/testflag"
 )
 
-// The tests over gRPC cannot use virtual time, and mostly wait for elections.
+// The tests that use real sockets mostly wait for elections.
 func TestMain(m *testing.M) {
 	testflag.MinParallel(8)
 	os.Exit(m.Run())
