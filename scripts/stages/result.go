@@ -163,7 +163,8 @@ func (r *result) finish(err error, wantSubtest bool) {
 var messageStart = regexp.MustCompile(`^( {4}\S+\.go:\d+:|panic:|fatal error:)`)
 
 // summarize returns the start of each of a test's last messages, on one line. The output does not
-// say which message is the error: progress precedes it, and diagnostics follow it.
+// say which message is the error: progress precedes it, and diagnostics follow it. Those come from
+// loops, so only the first of consecutive messages from one source line counts.
 func summarize(output string) string {
 	const maxMessages, maxLength = 10, 2000
 	var messages [][]string
@@ -177,6 +178,7 @@ func summarize(output string) string {
 			messages[len(messages)-1] = append(messages[len(messages)-1], words...)
 		}
 	}
+	messages = slices.CompactFunc(messages, func(a, b []string) bool { return a[0] == b[0] })
 	messages = messages[max(0, len(messages)-maxMessages):]
 	starts := make([]string, len(messages))
 	for i, words := range messages {

@@ -362,7 +362,11 @@ func TestReport(t *testing.T) {
 func TestSummaryShowsAnErrorBetweenLongMessages(t *testing.T) {
 	noise := "    a_test.go:1: noise\n" + strings.Repeat("        more noise\n", 500)
 	const cause = "a_test.go:2: the primary is down"
-	got := summarize(strings.Repeat(noise, 30) + "    " + cause + "\n" + strings.Repeat(noise, 6))
+	var progress strings.Builder
+	for line := range 30 {
+		fmt.Fprintf(&progress, "    b_test.go:%d: progress\n", line)
+	}
+	got := summarize(progress.String() + noise + "    " + cause + "\n" + strings.Repeat(noise, 30))
 	if !strings.Contains(got, cause) || len(got) > len(noise) {
 		t.Errorf("got %q, want a short summary with %q", got, cause)
 	}
