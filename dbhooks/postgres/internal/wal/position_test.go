@@ -5,6 +5,7 @@ import (
 	"hash/crc32"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -101,6 +102,7 @@ func TestWALEndsBeforeStaleRecords(t *testing.T) {
 		{"no stale record", 0, []LSN{segment - length, segment + LongHeaderSize}, 2},
 		{"stale record from an older segment", 0, []LSN{segment - length, recycled + LongHeaderSize, recycled + LongHeaderSize + length}, 1},
 		{"stale record from a later segment of an abandoned timeline", 0, []LSN{segment - length, segment + size + LongHeaderSize}, 1},
+		{"stale record from the same segment", 0, []LSN{segment - length, segment + LongHeaderSize, segment + LongHeaderSize}, 2},
 		{"after a record that spans several segments", 16, []LSN{segment - 3*size, segment + LongHeaderSize + 16}, 2},
 		{"stale record after one that spans several segments", 16, []LSN{segment - 3*size, recycled + LongHeaderSize + 16}, 1},
 	} {
@@ -141,6 +143,63 @@ func TestWALEndsBeforeStaleRecords(t *testing.T) {
 				t.Errorf("reading from %s found a record", want)
 			}
 		})
+	}
+}
+
+// A promotion fills the rest of the new timeline's first segment with copies of the page on which
+// that timeline begins. pg_rewind copies this file, and the standby then overwrites it in part.
+func TestWALEndsBeforeCopiesOfAnEarlierPage(t *testing.T) {
+	t.Parallel()
+	const size, page, length, segment = 1 << 20, 8192, 64, LSN(1 << 20)
+	// The record that crosses into the third page ends where a record of the first page begins.
+	lengths := append(slices.Repeat([]int{length}, 10), 2*page-2*pageHeaderSize-5*length, length, length)
+	order, file, ends := binary.LittleEndian, make([]byte, 3*page), []int{}
+	at, previous := 0, LSN(0)
+	for _, total := range lengths {
+		record := make([]byte, total)
+		order.PutUint32(record, uint32(total))
+		order.PutUint64(record[8:], uint64(previous))
+		sum := crc32.Checksum(record[recordHeaderSize:], castagnoli)
+		order.PutUint32(record[20:], crc32.Update(sum, castagnoli, record[:20]))
+		previous = segment + LSN(max(at, LongHeaderSize))
+		for len(record) > 0 {
+			if at%page == 0 {
+				order.PutUint16(file[at:], 0xD110)
+				order.PutUint64(file[at+8:], uint64(segment)+uint64(at))
+				if at == 0 {
+					order.PutUint32(file[32:], size)
+					order.PutUint32(file[36:], page)
+					at = LongHeaderSize
+				} else {
+					order.PutUint16(file[at+2:], flagContinuation)
+					order.PutUint32(file[at+16:], uint32(len(record)))
+					at += pageHeaderSize
+				}
+			}
+			n := copy(file[at:at-at%page+page], record)
+			at, record = at+n, record[n:]
+		}
+		ends = append(ends, at)
+	}
+
+	for _, received := range ends[10:] {
+		standby, dir := slices.Clone(file), t.TempDir()
+		copy(standby[received:], file[received%page:page])
+		if err := os.WriteFile(filepath.Join(dir, SegmentName(1, segment, size)), standby, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		want := segment + LSN(received)
+		for _, from := range ends[:slices.Index(ends, received)+1] {
+			l, err := Open(dir)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, end, err := l.End(1, segment+LSN(from))
+			l.Close()
+			if from == received && err == nil || from < received && (err != nil || end != want) {
+				t.Errorf("read from %s, the WAL ends at %s (%v), want %s", segment+LSN(from), end, err, want)
+			}
+		}
 	}
 }
 

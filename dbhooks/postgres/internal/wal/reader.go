@@ -29,6 +29,13 @@ type Reader struct {
 	timeline uint32
 	record   []byte
 	torn     bool // Next has skipped a record that a crash left incomplete, so record is invalid
+	last     span // the last valid record, which saves reading it again to check the next one
+}
+
+// span is the place of a record.
+type span struct {
+	timeline   uint32
+	start, end LSN
 }
 
 const (
@@ -181,22 +188,44 @@ func (l *Reader) Next(timeline uint32, at LSN) (LSN, error) {
 	if record[17] == rmgrXLOG && record[16]&0xF0 == xlogSwitch && end%l.SegmentSize != 0 {
 		end += l.SegmentSize - end%l.SegmentSize
 	}
+	l.last = span{timeline, at, LSN(end)}
 	return LSN(end), nil
 }
 
-// isStale reports whether a record with a valid checksum is left over from an earlier use of its
-// segment file. A standby writes only the bytes that it receives, so old records can follow the
-// last one on the same page. They give themselves away by the LSN of their predecessor, which may
-// lie in an earlier segment only for the first record of a segment, or of a page that a crash
-// recovery has overwritten. An old record in one of those two places is not recognized: the exact
-// predecessor is unknown when reading begins there.
+// isStale reports whether a record with a valid checksum is not part of the WAL. A standby writes
+// only the bytes that it receives, so other records can follow the last one on the same page: those
+// of a recycled file, or the copies of one page with which a promotion pads its first segment. Like
+// PostgreSQL, it recognizes them by the link to their predecessor.
 func (l *Reader) isStale(timeline uint32, at LSN, record []byte) bool {
-	previous, segment := LSN(binary.LittleEndian.Uint64(record[8:])), at-at%LSN(l.SegmentSize)
-	if previous >= segment || uint64(at)%l.PageSize == l.HeaderSize(at) {
-		return previous >= at
+	previous := LSN(binary.LittleEndian.Uint64(record[8:]))
+	switch {
+	case previous >= at:
+		return true
+	case uint64(at)%l.PageSize == l.HeaderSize(at):
+		return false // it arrived with the page header, and may follow a switch or a lost record
+	case l.last.timeline == timeline && l.last.end == at:
+		return previous != l.last.start
 	}
-	first, err := l.firstRecord(timeline, segment)
-	return err == nil && first != at
+	next, err := l.successor(timeline, previous, at-at%LSN(l.SegmentSize))
+	return err == nil && next != at
+}
+
+// successor returns the LSN of the record that follows the one at the given LSN. It reads only the
+// given segment, because earlier ones may be gone, and assumes that a record from those ends in it.
+func (l *Reader) successor(timeline uint32, at, segment LSN) (LSN, error) {
+	if at < segment {
+		return l.firstRecord(timeline, segment)
+	}
+	page, err := l.ReadPage(timeline, at)
+	if err != nil {
+		return 0, err
+	}
+	offset := uint64(at) % l.PageSize &^ 7
+	total := uint64(binary.LittleEndian.Uint32(page[offset:]))
+	if offset+total <= l.PageSize {
+		return at + LSN((total+7)&^7), nil
+	}
+	return l.firstRecord(timeline, at+LSN(l.PageSize-offset))
 }
 
 // End returns the timeline and end LSN of the last complete record, reading from the record at from
