@@ -97,10 +97,21 @@ func requestUnits(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) (uni
 // isBackInService reports whether a service has recovered from the last step of a request.
 func isBackInService(c *facts.Cluster, n upgrade.Node, last *model.Step) bool {
 	stale := last.Op == model.OpStop && n.View.HealthySince.Before(last.Since)
-	// The next request would be refused if the primary did not count this replica yet.
-	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !replication.IsConnected(c, n) &&
-		c.Now.Sub(n.View.HealthySince) < facts.ReportGrace
-	return n.Down == "" && !last.Open() && !stale && !uncounted && health.RoleChange(c) == ""
+	unnoticed := c.Now.Sub(n.View.HealthySince) < facts.ReportGrace && mayBeUnnoticed(c, n)
+	return n.Down == "" && !last.Open() && !stale && !unnoticed && health.RoleChange(c) == ""
+}
+
+// mayBeUnnoticed reports whether another node's status may predate the return of n. A request for
+// the next node would then be refused.
+func mayBeUnnoticed(c *facts.Cluster, n upgrade.Node) bool {
+	if !c.HasRoles() {
+		return c.State.Primary.SyncReplicas > 0 && !n.Primary && !replication.IsConnected(c, n)
+	}
+	return slices.ContainsFunc(c.Staying, func(peer upgrade.Node) bool {
+		return peer.ID() != n.ID() && slices.ContainsFunc(peer.View.Status.Services, func(svc model.ServiceStatus) bool {
+			return len(svc.LastKnown().Blockers) > len(facts.StandingBlockers(svc.LastKnown()))
+		})
+	})
 }
 
 // requestSteps returns the attempts that fulfil r for one service if they succeed. Any start counts

@@ -62,6 +62,30 @@ func TestNodeRestartAndReinitRequests(t *testing.T) {
 	})
 }
 
+// A script that restarts one data node after another must not be refused for an outdated status.
+func TestRestartEndsOncePeersHaveSeenTheNode(t *testing.T) {
+	t.Parallel()
+	const starting = "data node 1 is STARTING, not STARTED"
+	for name, tt := range map[string]struct {
+		healthyFor time.Duration
+		peer       model.Instance
+		ends       bool
+	}{
+		"the peer has seen it":            {0, model.Instance{}, true},
+		"the peer has not seen it yet":    {0, model.Instance{Blockers: []string{starting}}, false},
+		"the peer's blocker lasts":        {time.Minute, model.Instance{Blockers: []string{starting}}, true},
+		"the peer's blocker is a warning": {0, model.Instance{Blockers: []string{"bad"}, Warnings: []string{"bad"}}, true},
+	} {
+		x := running(t).requested(model.RequestRestartNode, 0, "n1").
+			did(model.OpStart, "n1", func(st *model.Step) { st.Service = "data" }).
+			view("n1", func(v *model.NodeView) { v.HealthySince = t0.Add(-tt.healthyFor) }).
+			instance("n2", func(in *model.Instance) { in.Blockers, in.Warnings = tt.peer.Blockers, tt.peer.Warnings })
+		if got := acts(plan.Next(x.s, x.v, t0)); (got == "end-node-request n1") != tt.ends {
+			t.Errorf("%s: got %q, want the request to end: %t", name, got, tt.ends)
+		}
+	}
+}
+
 func TestScheduledSwitchover(t *testing.T) {
 	t.Parallel()
 	due := func(from, to model.NodeID, in time.Duration) *sit {
