@@ -290,9 +290,12 @@ func (s labCluster) checkIsolated(t *testing.T) {
 	if out != "" {
 		t.Errorf("%s is reachable from outside the lab: %s", labHosts[0], out)
 	}
-	if n := s.droppedPackets(t) - before; n < len(ports) {
-		t.Errorf("the firewall rule is missing: %d connection attempts from outside caused only %d dropped packets", len(ports), n)
-	}
+	harness.Fast.Until(t, "the firewall rule drops the attempts", func() error { // a SYN may still be queued
+		if n := s.droppedPackets(t) - before; n < len(ports) {
+			return fmt.Errorf("%d connection attempts from outside caused only %d dropped packets", len(ports), n)
+		}
+		return nil
+	})
 }
 
 func (s labCluster) droppedPackets(t *testing.T) int {

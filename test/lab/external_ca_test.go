@@ -124,9 +124,7 @@ func TestExternalCARenewsCertificates(t *testing.T) {
 	}
 	t.Logf("each host had three new keys in %s; the longest time without a write was %s", time.Since(began).Round(100*time.Millisecond), m.gapSince(rec, began))
 
-	for _, h := range labHosts {
-		m.lab(t, "kill", h)
-	}
+	m.powerOffAll(t)
 	m.awaitExpiry(t, labHosts)
 	m.startHosts(t, rec, labHosts)
 	for _, h := range labHosts {

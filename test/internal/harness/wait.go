@@ -33,7 +33,8 @@ type ReportSource = func(context.Context) (model.Report, error)
 // Until calls check until it returns nil. It fails the test after the timeout.
 func (w Wait) Until(t testing.TB, what string, check func() error) {
 	t.Helper()
-	if err := w.poll(t.Context(), func(context.Context) error { return check() }); err != nil {
+	ctx := context.WithoutCancel(t.Context()) // a cleanup may wait too
+	if err := w.poll(ctx, func(context.Context) error { return check() }); err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
 }
