@@ -164,21 +164,23 @@ var messageStart = regexp.MustCompile(`^( {4}\S+\.go:\d+:|panic:|fatal error:)`)
 
 // summarize returns the start of each of a test's last messages, on one line. The output does not
 // say which message is the error: progress precedes it, and diagnostics follow it. Those come from
-// loops, so only the first of consecutive messages from one source line counts.
+// loops, so of consecutive messages from one source line, only the first and the last count. The
+// last may be the error, because all messages of a helper have its caller's line.
 func summarize(output string) string {
 	const maxMessages, maxLength = 10, 2000
 	var messages [][]string
 	for line := range strings.Lines(output) {
 		words := strings.Fields(line)
-		switch {
+		switch n := len(messages); {
 		case len(words) == 0, words[0] == "===", words[0] == "---":
-		case len(messages) == 0, messageStart.MatchString(line):
+		case n >= 2 && messageStart.MatchString(line) && messages[n-2][0] == words[0] && messages[n-1][0] == words[0]:
+			messages[n-1] = words
+		case n == 0, messageStart.MatchString(line):
 			messages = append(messages, words)
 		default:
-			messages[len(messages)-1] = append(messages[len(messages)-1], words...)
+			messages[n-1] = append(messages[n-1], words...)
 		}
 	}
-	messages = slices.CompactFunc(messages, func(a, b []string) bool { return a[0] == b[0] })
 	messages = messages[max(0, len(messages)-maxMessages):]
 	starts := make([]string, len(messages))
 	for i, words := range messages {

@@ -366,7 +366,8 @@ func TestSummaryShowsAnErrorBetweenLongMessages(t *testing.T) {
 	for line := range 30 {
 		fmt.Fprintf(&progress, "    b_test.go:%d: progress\n", line)
 	}
-	got := summarize(progress.String() + noise + "    " + cause + "\n" + strings.Repeat(noise, 30))
+	const sameLine = "    a_test.go:2: a helper's progress\n"
+	got := summarize(progress.String() + noise + sameLine + sameLine + "    " + cause + "\n" + strings.Repeat(noise, 30))
 	if !strings.Contains(got, cause) || len(got) > len(noise) {
 		t.Errorf("got %q, want a short summary with %q", got, cause)
 	}
