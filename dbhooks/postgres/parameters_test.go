@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -86,18 +87,22 @@ func TestParametersMustFitTheData(t *testing.T) {
 	n.ask("begin; prepare transaction 'b'")
 	originLimit := n.ask(`select min(name) from pg_settings
 		where name in ('max_active_replication_origins', 'max_replication_slots')`)
+	withReplicaLevel := "logical replication slots (2)"
+	if n.ask("select current_setting('server_version_num')::int >= 190000") == "t" {
+		withReplicaLevel = "" // a slot raises the effective level
+	}
 	tests := []struct{ name, value, want string }{
 		{originLimit, "3", ""},
 		{originLimit, "2", "replication origins (3)"},
 		{"max_replication_slots", "1", "replication slots (2)"},
 		{"max_prepared_transactions", "1", "prepared transactions (2)"},
 		{"max_prepared_transactions", "", "prepared transactions (2)"}, // back to the default
-		{"wal_level", "replica", "logical replication slots (2)"},
+		{"wal_level", "replica", withReplicaLevel},
 	}
 	for i, tt := range slices.Concat(tests, tests) {
 		if i == len(tests) { // the same again on a stopped server
 			_, err := n.try(model.OpConfigure, model.Args{})
-			failsAs(t, err, model.ErrInvalid, "logical replication slots (2)")
+			failsAs(t, err, model.ErrInvalid, cmp.Or(withReplicaLevel, "prepared transactions (2)"))
 			n.stopWith(syscall.SIGINT)
 		}
 		next := maps.Clone(fits)
