@@ -287,9 +287,10 @@ func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 }
 
 // beforePromotionPoint objects if h reports the newest history without having reached its start,
-// and another candidate is further along in the parent history. Naming a node overrides this.
+// and another candidate is further along in the parent history. Consent overrides this, as it does
+// for a replica that reports the parent history, which would otherwise win with less data.
 func (e Election) beforePromotionPoint(h proof.Answer) string {
-	if e.f.To != "" || e.c.Copies.EffectiveHistory(h.Place()) == h.History {
+	if e.f.By != "" || e.c.Copies.EffectiveHistory(h.Place()) == h.History {
 		return ""
 	}
 	for _, other := range e.Answers {
