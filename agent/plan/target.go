@@ -47,11 +47,13 @@ func targetOf(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) model.G
 	return c.State.Desired(model.PartDatabase)
 }
 
-// failedToInstall reports whether the last attempt to stage or select goal for svc has failed.
+// failedToInstall reports whether staging or selecting goal for svc keeps failing. One failure is
+// no reason to spread an unproven release.
 func failedToInstall(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, goal model.Goal) bool {
 	attempts := slices.Concat(c.Steps.Attempts(n.ID(), "", model.OpStage, 0), c.Steps.Attempts(n.ID(), svc.Slot, model.OpSwitch, 0))
 	attempts = slices.DeleteFunc(attempts, func(st model.Step) bool { return st.Args.Version != goal.Target.For(svc.Tier).Version })
-	return steplog.Failed(attempts.LastClosed())
+	last := attempts.LastClosed()
+	return steplog.Failed(last) && last.Attempt >= facts.MaxAttempts
 }
 
 // movesWithTier reports whether a stopped service is switched to the rollout's target without a

@@ -22,7 +22,7 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 		switch s := placed(n); {
 		case s.MayServe():
 			return 2*s.Tier + 1
-		case r.Status == model.PartReverting && s.Traits.Grouped, isBrokenByParameters(c, r, s):
+		case r.Status == model.PartReverting && s.Traits.Grouped, needsUpdateOutOfTurn(c, r, s):
 			return -1 // the others cannot be stopped until it is back
 		default:
 			return 2 * s.Tier
@@ -60,12 +60,14 @@ func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
 	})
 }
 
-// isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has
-// other parameters for it. Nothing else can be stopped meanwhile, so it is updated out of turn.
-func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {
-	return !s.Traits.Grouped && facts.DatabaseUp(c) && c.IsFailing(s.Node) &&
+// needsUpdateOutOfTurn reports whether s keeps failing in a working database, and either has the
+// version of a superseded rollout or is to get other parameters. Nothing else can be stopped
+// meanwhile, so its turn would never come.
+func needsUpdateOutOfTurn(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {
+	stranded := s.Status.Selected.Version != r.From.Target.For(s.Role).Version
+	return facts.DatabaseUp(c) && c.IsFailing(s.Node) && (stranded || !s.Traits.Grouped &&
 		!maps.Equal(model.ParametersOf(s.Status.Launched.Parameters, s.Role),
-			model.ParametersOf(r.Goal().Target.Parameters, s.Role))
+			model.ParametersOf(r.Goal().Target.Parameters, s.Role)))
 }
 
 // leavingBehind returns a service of the first tier whose replacement the rollout has to wait for.
