@@ -77,7 +77,7 @@ func resize(c *facts.Cluster, p *proposal) {
 		n := nodes.replaceable[0]
 		p.add(wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
 			"taken over its service %s", n.Name(), facts.UncoveredService(c, n, nodes.live)).
-			With(n.Recovery(), remedy.Other("add a node that runs this service")))
+			With(n.Recovery(), remedy.AddNode("add a node that runs this service")))
 		if len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}

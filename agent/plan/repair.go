@@ -225,7 +225,14 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *m
 		_, live := c.LiveInstance(o)
 		return live && !o.Primary && o.ID() != n.ID() && o.Settings.Synchronous()
 	}
+	own, _ := c.PlacedAt(n.ID(), svc.Slot)
+	peer, stopping := c.FirstPlaced(func(o facts.Placed) bool {
+		stop := c.Steps.Attempts(o.Node, o.Slot, model.OpStop, 0).Last()
+		return own.Traits.Grouped && o.Traits.Grouped && o.Observed && o.MayServe() && stop != nil && stop.Open()
+	})
 	switch tier, sw := missingTier(c, svc), c.State.Switchover; {
+	case stopping: // a starting member of a group exits when another one stops
+		return wait("step", n.ID(), "%s will be started once %s has stopped", own.Name(), peer.Name())
 	case sw != nil && sw.Committed && sw.From == n.ID() && c.Now.Sub(c.State.Primary.Since) < time.Second &&
 		facts.Tally(c.Serving, mayConfirm) >= c.State.Primary.SyncReplicas: // its start would delay the promotion
 		return wait("step", n.ID(), "%s will be started once %s accepts writes", n.Name(), c.Name(sw.To))

@@ -337,6 +337,17 @@ func (w *world) effectOn(n *simNode, st model.Step) (res model.Result, fail stri
 	return res, "", false
 }
 
+// hasMisplacedHosts reports whether a layout has no host although there are more than enough.
+func (w *world) hasMisplacedHosts() bool {
+	hosts, filled := 0, make([]bool, len(w.places))
+	for _, n := range w.nodes {
+		if !n.gone {
+			hosts, filled[n.at] = hosts+1, true
+		}
+	}
+	return hosts > w.doc.Nodes && slices.Contains(filled, false)
+}
+
 // fixLayout simulates an operator who fills a gap in the layout. A host that is released before it
 // joins leaves a gap of which Ferryman knows nothing. The operator removes a redundant node, so
 // that its replacement fills the gap.

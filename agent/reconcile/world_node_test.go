@@ -15,20 +15,21 @@ type simNode struct {
 	id   model.NodeID
 	name string
 
-	alive     bool      // the host runs
-	agent     bool      // the agent runs
-	cut       bool      // no network
-	cutAt     time.Time // when a random fault last took the network away
-	troubled  time.Time // when a fault last affected it
-	updated   time.Time // when the current rollout began to update its database
-	bootID    int
-	observes  time.Time // when the running agent completes its first observation
-	wakes     time.Time // when a stopped agent or host comes back; zero: never
-	gone      bool      // permanently removed
-	destroyed bool      // gone because of a fault
-	exiting   bool      // down because of Ferryman
-	restarts  uint64    // restart generation of the running agent
-	pending   uint64    // restart generation that the agent reports after its next start
+	alive      bool      // the host runs
+	agent      bool      // the agent runs
+	cut        bool      // no network
+	cutAt      time.Time // when a random fault last took the network away
+	troubled   time.Time // when a fault last affected it
+	updated    time.Time // when the current rollout began to update its database
+	leftUpdate time.Time // when a request to leave ended that update
+	bootID     int
+	observes   time.Time // when the running agent completes its first observation
+	wakes      time.Time // when a stopped agent or host comes back; zero: never
+	gone       bool      // permanently removed
+	destroyed  bool      // gone because of a fault
+	exiting    bool      // down because of Ferryman
+	restarts   uint64    // restart generation of the running agent
+	pending    uint64    // restart generation that the agent reports after its next start
 
 	staged  []string
 	journal map[uint64]model.Outcome

@@ -149,7 +149,11 @@ func (w *world) follow(x model.Wait, option []model.Action) bool {
 	case model.ActionMoveData:
 		w.discardData(w.byID(x.Node))
 	case model.ActionAddNode:
-		w.setHostCount(len(w.state.Members) + 1)
+		if w.kind == kindGroups {
+			w.start(w.host())
+		} else {
+			w.setHostCount(len(w.state.Members) + 1)
+		}
 	case model.ActionPublish:
 		w.publishRemedy(a.Key)
 	}
@@ -173,7 +177,7 @@ func (w *world) justifies(a model.Action) bool {
 	case model.ActionMoveData:
 		return w.abandonedBootstrap(a.Node)
 	case model.ActionAddNode: // the hosts that were created offer the wrong roles
-		return w.kind == kindRoles && len(w.hosts) == 0
+		return len(w.hosts) == 0 && (w.kind == kindRoles || w.kind == kindGroups && w.hasMisplacedHosts())
 	case model.ActionPublish:
 	default:
 		return false

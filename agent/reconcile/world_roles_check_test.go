@@ -29,8 +29,11 @@ func (w *world) damageFiles(n *simNode) {
 }
 
 func (w *world) requestLeave(n *simNode) {
+	updating := w.state.Rollout.Open() && w.state.Rollout.Updates[n.id].Service != ""
 	if n.up() && w.raftSurvives(n) && w.canSpare(n) && w.request(model.Request{Kind: model.RequestLeave, Node: n.name}) {
-		w.counts["hosts asked to leave"]++
+		if w.counts["hosts asked to leave"]++; updating {
+			n.leftUpdate = w.now
+		}
 	}
 }
 
@@ -74,7 +77,7 @@ func (w *world) checkPlacedStop(n *simNode, p *process, st model.Step) {
 		q := w.byID(o.Node).proc(tierData)
 		switch {
 		case p.tier != tierData || !p.started || !placed || o.ID == own.ID || !o.Runs() || q.started:
-		case w.restartsWith(p, o):
+		case w.restartsWith(p, o, st.Since):
 			w.counts["stops in waves"]++
 		case w.databaseUp():
 			w.violated("groups", "data service %d was stopped while %d was not started", own.ID, o.ID)

@@ -286,7 +286,7 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 	}
 	for _, o := range n.topology.OfRole(tierData) {
 		// The management service reports by node ID, which a replaced service may still have.
-		if q := w.byID(o.Node).proc(tierData); o.Runs() && o.ID != p.placement.ID && !q.started && !w.restartsWith(p, o) {
+		if q := w.byID(o.Node).proc(tierData); o.Runs() && o.ID != p.placement.ID && !q.started && !w.restartsWith(p, o, w.now) {
 			why = append(why, fmt.Sprintf("data node %d is not STARTED", o.ID))
 		}
 	}
@@ -294,10 +294,12 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 }
 
 // restartsWith reports whether maxUnavailable allows p to stop while data service o is down. It
-// does if a rollout has stopped o, o is in another group, and o is not starting yet.
-func (w *world) restartsWith(p *process, o model.Placement) bool {
-	return w.maxUnavailable() > 1 && o.Group != p.placement.Group && !w.byID(o.Node).proc(tierData).running &&
-		w.state.Rollout.Open() && w.state.Rollout.Updates[o.Node].Service == o.Slot
+// does if a rollout has stopped o, o is in another group, and o is not starting yet. A request to
+// leave ends the update of o, but cannot recall a stop that was planned earlier.
+func (w *world) restartsWith(p *process, o model.Placement, planned time.Time) bool {
+	n := w.byID(o.Node)
+	return w.maxUnavailable() > 1 && o.Group != p.placement.Group && !n.proc(tierData).running &&
+		w.state.Rollout.Open() && (w.state.Rollout.Updates[o.Node].Service == o.Slot || !n.leftUpdate.Before(planned))
 }
 
 // inform passes the topology to a node's engines.
