@@ -88,8 +88,11 @@ func TestRepairInitializesAndStartsServices(t *testing.T) {
 		{"a service that the agent does not report causes a wait", calm(3).view("n2", func(v *model.NodeView) { v.Status.Services = nil }), "", "no-service"},
 
 		{"a new node gets the last fully deployed version", newcomer(calm(3)), "switch n3 1", ""},
-		{"or that of the rollout, if it cannot install the other", newcomer(calm(3).
+		{"even if that has failed once", newcomer(calm(3).
 			failed(model.OpStage, "n3", func(st *step) { st.Args.Version = "1"; ago(time.Minute)(st) }).upgrade().preflighted(allowed)),
+			"switch n3 1", ""},
+		{"or that of the rollout, if it cannot install the other", newcomer(calm(3).
+			failed(model.OpStage, "n3", func(st *step) { st.Args.Version, st.Attempt = "1", 3; ago(time.Minute)(st) }).upgrade().preflighted(allowed)),
 			"switch n3 2", ""},
 		{"a release is staged first", released(newcomer(calm(3))), "stage n3 1", ""},
 		{"a staged release is not staged again", released(newcomer(calm(3))).view("n3", func(v *model.NodeView) { v.Status.Staged = []string{"sha256:s1"} }), "switch n3 1", ""},
