@@ -57,17 +57,22 @@ func TestHBARules(t *testing.T) {
 	}
 }
 
-// The Patroni migration guide must list every key.
+// The Patroni migration guide and its reference must list every key.
 func TestMigrationGuideListsEveryKey(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/postgresql/from-patroni.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+	others, err := os.ReadFile("../../docs/reference/postgresql.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	page = append(page, others...)
 	for _, r := range rules {
 		last := r.key[strings.LastIndexByte(r.key, '.')+1:]
 		if r.key != "nodes" && r.key != "join" && !strings.Contains(string(page), last) {
-			t.Errorf("docs/postgresql/from-patroni.md says nothing of %s", r.key)
+			t.Errorf("neither docs/postgresql/from-patroni.md nor docs/reference/postgresql.md mentions %s", r.key)
 		}
 	}
 }

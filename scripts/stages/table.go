@@ -311,6 +311,7 @@ var table = []stage{
 		tests: "PostgreSQLPlannedActionsDoNoHarm"},
 	{name: "PostgreSQL from Debian 12 to 13", covers: turnCode + "[cC]ollation", suite: upgradableHosts,
 		tests: "PostgreSQLMovesToDebian13"},
+	{name: "manual", covers: postgresCode + hostCode + "render|^cmd/agent/|^docs/", suite: postgresHosts, tests: "ManualOutputs"},
 	{name: "production on Debian 12", covers: postgresCode + hostCode + "dbca|secrets", suite: postgresSites,
 		tests: "ProductionGuide", needs: "apt=haproxy"},
 	{name: "production on Debian 13", covers: postgresCode + hostCode + "dbca|secrets", suite: trixieHosts,

@@ -132,7 +132,7 @@ func TestPostgreSQLWithAnsible(t *testing.T) {
 	s.run(t, "n3", "cd /; "+localPsql+"'drop table kept'")
 	converge(t, play, "n1 n2 n3", "-v")
 	s.run(t, "n2", quickRollouts)
-	s.runBlock(t, "n2", productionPage(t, "On any one host")[0])
+	s.runBlock(t, "n2", productionCommands(t))
 	(&productionTest{labCluster: s}).awaitCleanReview(t)
 
 	s.ferryman(t, "n2", "desired set nodes=4")

@@ -25,7 +25,7 @@ const quickRollouts = "ferryman desired set rollout.bake=1s rollout.minHealthy=1
 func TestPostgreSQLGuide(t *testing.T) {
 	s := newMinorTest(t)
 	s.logUnitsOnFailure(t)
-	create := quickStartPage(t, "Create a cluster")
+	create := plainQuickStart(t)
 	s.createByGuide(t, create)
 	s.awaitOutputOnAll(t, "ls -d /var/lib/postgresql/15/main.before-ferryman-* | wc -l", "1")
 	c := &handBackTest{labCluster: s.labCluster, unit: instance, open: openPostgresRows(5432, s.generatedPassword(t))}
@@ -35,14 +35,14 @@ func TestPostgreSQLGuide(t *testing.T) {
 
 	// These hosts have never had a file with the desired state.
 	s.run(t, "n2", quickRollouts)
-	review := s.run(t, "n3", quickStartPage(t, "Prepare for production")[0])
+	review := s.run(t, "n3", "ferryman review || true\n"+requireReplica(t))
 	if !strings.Contains(review, "takes no backups") || strings.Contains(review, "asynchronous") || strings.Contains(review, "TLS") {
 		t.Errorf("the review should mention backups, but neither asynchronous replication nor TLS:\n%s", review)
 	}
 	s.checkReadOnlyRole(t)
 	const version = localPsql + "'show server_version' | cut -d' ' -f1"
 	s.awaitOutputOnAll(t, version, s.older.number())
-	c.upgradeAndRemove(t, strings.Replace(quickStartPage(t, "Upgrade")[0], "15.20", s.newer.number(), 1))
+	c.upgradeAndRemove(t, s.page(t, "Upgrade")[0])
 	s.awaitOutputOnAll(t, version, s.newer.number())
 	s.awaitSQL(t, c.primary, "select count(*) = 2 from pg_stat_replication where sync_state <> 'async'")
 }

@@ -5,8 +5,6 @@ package lab
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -25,28 +23,6 @@ import (
 func setupGuide(t *testing.T, section string) []string {
 	t.Helper()
 	return guideBlocks(t, "postgresql/manual-setup.md", section)
-}
-
-// guideBlocks returns the shell code blocks of a section of a page in docs.
-func guideBlocks(t *testing.T, page, section string) (blocks []string) {
-	t.Helper()
-	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", page))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, found := strings.Cut(string(raw), "\n## "+section+"\n")
-	text, _, _ = strings.Cut(text, "\n## ")
-	if !found {
-		t.Fatalf("docs/%s has no section %q", page, section)
-	}
-	for {
-		_, rest, more := strings.Cut(text, "```sh\n")
-		if !more {
-			return blocks
-		}
-		block, after, _ := strings.Cut(rest, "```")
-		blocks, text = append(blocks, block), after
-	}
 }
 
 // ownerPassword is the password that the guide uses.

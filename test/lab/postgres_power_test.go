@@ -43,7 +43,7 @@ func (s labCluster) cutPowerAfter(t *testing.T, host, script string) {
 func TestSetUpSurvivesPowerFailures(t *testing.T) {
 	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
-	create := quickStartPage(t, "Create a cluster")
+	create := plainQuickStart(t)
 	s.installPackages(t, create[0])
 	s.cutPowerAfter(t, "n1", create[1])
 	for _, host := range labHosts[1:] {
@@ -68,7 +68,7 @@ func TestSetUpSurvivesPowerFailures(t *testing.T) {
 func TestDefaultsLoseNoRow(t *testing.T) {
 	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
-	s.createByGuide(t, quickStartPage(t, "Create a cluster"))
+	s.createByGuide(t, plainQuickStart(t))
 	password := s.generatedPassword(t)
 	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table ferryman_demo (k text primary key, v text)")
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, func(addr string) harness.Putter {

@@ -37,16 +37,34 @@ func productionPage(t *testing.T, section string) []string {
 	t.Helper()
 	blocks := guideBlocks(t, "start/quick-start.md", section)
 	for i, block := range blocks {
-		// The images have the versioned package, but not the one that depends on it.
-		blocks[i] = strings.NewReplacer("/mnt/backups", "/shared/backups", " postgresql ", " postgresql-common ").Replace(block)
+		blocks[i] = strings.NewReplacer("chown postgres /mnt/backups\n", "", "/mnt/backups", "/shared/backups").Replace(withoutMetapackage(block))
 	}
 	return blocks
+}
+
+// withoutMetapackage adapts a command to the images, which have the versioned package, but not the
+// one that depends on it.
+func withoutMetapackage(command string) string {
+	return strings.Replace(command, " postgresql ", " postgresql-common ", 1)
+}
+
+// requireReplica returns the command that makes every commit wait for a replica.
+func requireReplica(t *testing.T) string {
+	t.Helper()
+	return guideBlocks(t, "availability/durability.md", "Synchronous replication")[0]
+}
+
+// productionCommands returns the commands that follow the creation of a cluster in the manual.
+func productionCommands(t *testing.T) string {
+	t.Helper()
+	return requireReplica(t) + productionPage(t, "Turn on backups")[0] + productionPage(t, "Connect an application")[0] +
+		guideBlocks(t, "availability/clients.md", "HAProxy")[0]
 }
 
 func TestProductionGuide(t *testing.T) {
 	s, all := &productionTest{labCluster: newLabCluster(t), caFile: filepath.Join(t.TempDir(), "ca.pem")}, labHosts
 	s.logUnitsOnFailure(t)
-	create := productionPage(t, "On each host")
+	create := productionPage(t, "Create the cluster")
 	// The images have pgBackRest, so it is removed unless the guide asks for it.
 	s.installPackages(t, "apt-mark auto pgbackrest\n"+create[0]+"\napt-mark showauto pgbackrest | xargs -r dpkg -r")
 	labHosts = without(all, spareHost)
@@ -103,11 +121,7 @@ func (s *productionTest) runClusterCommands(t *testing.T) {
 	s.onEach(t, addRule, "n1", "n2")
 	before := s.run(t, "n1", otherRules)
 
-	commands := strings.TrimSpace(productionPage(t, "On any one host")[0])
-	if n := strings.Count(commands, "\n") + 1; n > 5 {
-		t.Errorf("the guide has %d commands for the cluster, but the README promises five", n)
-	}
-	s.runBlock(t, "n2", "trap 'cat messages' EXIT; exec 2>messages\n"+commands+"\ngrep -q 'KEEP A COPY' messages\n"+
+	s.runBlock(t, "n2", "trap 'cat messages' EXIT; exec 2>messages\n"+productionCommands(t)+"grep -q 'KEEP A COPY' messages\n"+
 		"cmp orders-backup-key /etc/ferryman/backup/encryption-key")
 	s.awaitOutputOnAll(t, otherRules, before)
 }
@@ -204,7 +218,7 @@ func (s *productionTest) awaitCleanReview(t *testing.T) {
 
 func (s *productionTest) repeatCommands(t *testing.T) {
 	before := s.currentReport(t).State.Accepted.Document
-	s.runBlock(t, "n3", productionPage(t, "On any one host")[0])
+	s.runBlock(t, "n3", productionCommands(t))
 	if after := s.currentReport(t).State.Accepted.Document; after.Generation != before.Generation {
 		t.Errorf("the desired state has changed from %+v to %+v", before, after)
 	}
@@ -363,10 +377,10 @@ func (s *productionTest) replacePrimary(t *testing.T) {
 	harness.Slow.Until(t, "a new application is admitted while a host is down", func() error {
 		return s.exec(t.Context(), url, "select")
 	})
-	steps := strings.Replace(productionPage(t, "Replacing a host")[0], "n3", old, 1)
+	steps := strings.Replace(guideBlocks(t, "operations/membership.md", "Replace a host")[0], "n3", old, 1)
 	s.runBlock(t, labHosts[0], "exec >/root/token\n"+steps)
-	join := strings.NewReplacer("--join n1", "--join "+labHosts[0]+" --address "+spareHost+" --name "+old, "--zone b", "--zone new").
-		Replace(productionPage(t, "On each host")[2])
+	join := strings.NewReplacer("--join n1", "--join "+labHosts[0]+" --address "+spareHost+" --name "+old, "--zone d", "--zone new").
+		Replace(guideBlocks(t, "operations/membership.md", "Add a replica")[1])
 	join = "echo " + s.run(t, labHosts[0], "tail -n 1 /root/token") + " | " + join
 	s.run(t, spareHost, `major=$(ls /etc/postgresql); pg_dropcluster --stop $major main
 		mkdir /volume; mount -t tmpfs -o size=600M,mode=755 data /volume

@@ -13,9 +13,14 @@ import (
 // These tests adopt a database as docs/start/adoption.md says. For new clusters, see
 // guides_test.go.
 
-func quickStartPage(t *testing.T, section string) []string {
+// plainQuickStart returns the commands that create a cluster, without the optional flags.
+func plainQuickStart(t *testing.T) []string {
 	t.Helper()
-	return guideBlocks(t, "start/quick-start.md", section)
+	blocks := productionPage(t, "Create the cluster")
+	for i, block := range blocks {
+		blocks[i], _, _ = strings.Cut(block, " --zone")
+	}
+	return blocks
 }
 
 // installPackages runs a guide's first command on every host.
@@ -27,11 +32,13 @@ func (s labCluster) installPackages(t *testing.T, command string) {
 	s.onAll(t, inSrv+command)
 }
 
-// runBlock runs a code block of a guide. It adds a timeout, because the guide's commands may wait
-// for the cluster indefinitely.
-func (s labCluster) runBlock(t *testing.T, host, block string) {
+// runBlock runs a code block of a guide, and returns its output. It adds a timeout, because the
+// guide's commands may wait for the cluster indefinitely.
+func (s labCluster) runBlock(t *testing.T, host, block string) string {
 	t.Helper()
-	t.Logf("%s:\n%s", host, s.lab(t, "exec", host, "timeout", "600", "sh", "-euc", inSrv+block))
+	out := s.lab(t, "exec", host, "timeout", "600", "sh", "-euc", inSrv+block)
+	t.Logf("%s:\n%s", host, out)
+	return out
 }
 
 // quickStart runs the script first on n1, which prints join tokens. It then runs other(host) on
@@ -49,7 +56,7 @@ func (s labCluster) quickStart(t *testing.T, first string, other func(host strin
 }
 
 func joinByPage(t *testing.T) func(string) string {
-	return func(string) string { return quickStartPage(t, "Create a cluster")[2] }
+	return func(string) string { return plainQuickStart(t)[2] }
 }
 
 // awaitOutputOnAll waits until a command prints want on each host.
@@ -72,13 +79,13 @@ const (
 
 func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
 	s := newPostgresCluster(t)
-	s.installPackages(t, quickStartPage(t, "Create a cluster")[0])
+	s.installPackages(t, plainQuickStart(t)[0])
 	s.mustSQL(t, "n1", "create table kept as select generate_series(1, 100) n", "alter system set listen_addresses = '*'")
 	s.run(t, "n1", "systemctl restart postgresql@15-main")
 	s.mustSQL(t, "n3", "create table other (n int)")
 	const startTime = "select pg_postmaster_start_time()"
 	started := s.mustSQL(t, "n1", startTime)
-	if out, err := s.try("n1", "sh", "-c", quickStartPage(t, "Create a cluster")[1]); err == nil || !strings.Contains(out, "--adopt") {
+	if out, err := s.try("n1", "sh", "-c", plainQuickStart(t)[1]); err == nil || !strings.Contains(out, "--adopt") {
 		t.Fatalf("got %v: %s; want a refusal that names --adopt", err, out)
 	}
 	s.quickStart(t, guideBlocks(t, "start/adoption.md", "A database that has data")[0], func(host string) string {
@@ -98,7 +105,7 @@ func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
 // Only n1 lists the tablespace's directory, as when an operator forgets the flag on the others.
 func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	s := newPostgresCluster(t)
-	create := productionPage(t, "On each host")
+	create := productionPage(t, "Create the cluster")
 	s.installPackages(t, create[0])
 	s.mustSQL(t, "n1", "create table kept (n int)", "alter system set listen_addresses = '*'")
 	s.onAll(t, "install -d -o postgres /shared/backups /srv/ts")
@@ -107,7 +114,7 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 	s.runBlock(t, "n1", "systemctl stop postgresql@15-main; cd /var/lib/postgresql/15; "+
 		"cp -a main copy; rm -r main; mv copy main; systemctl start postgresql@15-main")
 	s.quickStart(t, strings.TrimSpace(create[1])+" --adopt --tablespace /srv/ts", joinByPage(t))
-	s.runBlock(t, "n2", quickRollouts+"\n"+create[3]+"\n"+productionPage(t, "On any one host")[0])
+	s.runBlock(t, "n2", quickRollouts+"\n"+guideBlocks(t, "start/adoption.md", "Prepare for production")[0]+productionCommands(t))
 	s.awaitVerifiedReplication(t)
 
 	s.runBlock(t, "n2", "ferryman switchover n1 --yes")
@@ -137,7 +144,7 @@ func TestAdoptedPostgreSQLGoesToProduction(t *testing.T) {
 
 func TestQuickStartKeepsVolumes(t *testing.T) {
 	s := newPostgresCluster(t)
-	create := quickStartPage(t, "Create a cluster")
+	create := plainQuickStart(t)
 	s.installPackages(t, create[0])
 	s.mustSQL(t, "n3", "create table other as select 4711 n")
 	const data = "/var/lib/postgresql/15/main"

@@ -85,3 +85,23 @@ func TestDocumentationPagesAreIndexed(t *testing.T) {
 		}
 	}
 }
+
+// The guides stay short enough to be read. Details belong in the reference, which has no limit.
+func TestGuidesStayShort(t *testing.T) {
+	t.Parallel()
+	const limit = 36_000
+	noGuide := regexp.MustCompile(`^docs/(reference/|development/|decisions/|DESIGN|BENCHMARKS)`)
+	words := 0
+	err := filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || filepath.Ext(path) != ".md" || noGuide.MatchString(path) {
+			return err
+		}
+		raw, err := os.ReadFile(path)
+		words += len(strings.Fields(string(raw)))
+		return err
+	})
+	if err != nil || words == 0 || words > limit {
+		t.Errorf("the guides have %d words (error: %v), want at most %d; remove repetition, or move details to docs/reference",
+			words, err, limit)
+	}
+}
