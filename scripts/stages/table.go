@@ -234,7 +234,7 @@ var table = []stage{
 	{name: "HAProxy", covers: "haproxy", suite: e2e, tests: "HAProxyConfiguration", variants: [][2]string{
 		{"oldest", "haproxy=bullseye"}, {"newest", "haproxy=experimental"}}},
 	{name: "drivers", covers: failoverCode + "clients|haproxy|sentinel|pooler|pgbouncer", suite: e2ePostgresNetwork, split: true,
-		tests: "PostgreSQLDrivers PooledDrivers RedisClientsFindThePrimary", needs: "postgresql redis agent drivers pgbouncer=trixie"},
+		tests: "PostgreSQLDrivers PooledDrivers RedisClientsFindThePrimary", needs: "postgresql redis agent drivers miniflux pgbouncer=trixie"},
 	{name: "drivers with Patroni and Sentinel", covers: "haproxy", suite: e2ePostgresNetwork, split: true, env: long,
 		tests: "PatroniBehindHAProxy RedisClientsFindThePrimary", needs: "postgresql redis patroni drivers"},
 	{name: "Redis backups", covers: redisCode + backupCode, suite: e2e, split: true,
@@ -361,7 +361,7 @@ var table = []stage{
 		{"18 to 19", "postgresql=19 postgresql-from=18"}},
 		suite: suite{packages: "./dbhooks/postgres/internal/reserve", setup: "root", wrappers: asNobody, typicalLoad: 1}},
 	{name: "pooler on hosts", covers: `pooler|pgbouncer ` + majorCode, suite: majorHosts, split: true, tests: "PoolerGuide PoolerFaults",
-		needs: "pgbouncer=trixie"},
+		needs: "pgbouncer=trixie postgresql drivers miniflux"},
 	{name: "major upgrade loses hosts", covers: postgresCode + majorCode, suite: majorHosts, split: true,
 		tests: "MajorUpgradeLoses.*", needs: "disks"},
 
@@ -422,6 +422,8 @@ var table = []stage{
 		tests: "NDBRollingRestartBenchmark"},
 	{name: "major upgrade benchmark", tier: manual, tests: "MajorBenchmark", needs: "postgresql=17",
 		suite: suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network", "as-nobody"}}},
+	{name: "pooler benchmark", tier: manual, suite: e2ePostgresNetwork, tests: "PoolerBenchmark", env: long,
+		needs: "postgresql agent drivers patroni pgbouncer=trixie"},
 	{name: "large archive benchmark", tier: manual, tests: "LargeArchiveBenchmark",
 		suite: suite{packages: "./dbhooks/postgres", tag: "bench", setup: "root postgresql", wrappers: asNobody}},
 	{name: "write gaps of cuts", tier: manual, suite: e2e, tests: "LeaseLengthDowntimeBenchmark",

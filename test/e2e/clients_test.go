@@ -59,11 +59,11 @@ func startApplications(t *testing.T, sentinels []string) []*harness.Application 
 	t.Cleanup(func() { client.Close() })
 	script := func(library, before, password string) *harness.Application {
 		code := strings.Replace(manualSettings(t, library, sentinels), before, before+fmt.Sprintf(password, harness.Password), 1)
-		return startDriver(t, library, library, code)
+		return harness.StartDriver(t, library, code)
 	}
 	return []*harness.Application{
-		startWriter(t, "go-redis", func(ctx context.Context) error { return client.Set(ctx, "go-redis", "1", 0).Err() }),
-		startWriter(t, "redis-cli", func(ctx context.Context) error {
+		harness.StartWriter(t, "go-redis", func(ctx context.Context) error { return client.Set(ctx, "go-redis", "1", 0).Err() }),
+		harness.StartWriter(t, "redis-cli", func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
 			return writeWithRedisCLI(ctx, sentinels)
@@ -103,7 +103,7 @@ func writeWithRedisCLI(ctx context.Context, sentinels []string) error {
 // through the same events for comparison.
 func TestRedisClientsFindThePrimary(t *testing.T) {
 	l := newLAN(t)
-	requireDrivers(t)
+	harness.RequireDrivers(t)
 	var real *sentinelCluster
 	if harness.Long(t, "comparison with Redis Sentinel") {
 		real = newSentinelCluster(t, l)
@@ -166,8 +166,8 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 // through it.
 func startHAProxyClient(t *testing.T, l lan) *harness.Application {
 	t.Helper()
-	startExampleHAProxy(t, l, "haproxy.cfg")
+	startExampleHAProxy(t, l, "haproxy.cfg", "7001")
 	client := goredis.NewClient(&goredis.Options{Addr: "127.0.0.1:6380", Password: harness.Password})
 	t.Cleanup(func() { client.Close() })
-	return startWriter(t, "go-redis, HAProxy", func(ctx context.Context) error { return client.Set(ctx, "HAProxy", "1", 0).Err() })
+	return harness.StartWriter(t, "go-redis, HAProxy", func(ctx context.Context) error { return client.Set(ctx, "HAProxy", "1", 0).Err() })
 }

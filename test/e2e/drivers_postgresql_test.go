@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,36 +13,21 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/demo/sandbox"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
-// pgxInsert returns a function that writes a row. It reconnects only if the connection is closed.
-func pgxInsert(url string) func(context.Context) error {
-	var conn *pgconn.PgConn
-	return func(ctx context.Context) (err error) {
-		if conn == nil || conn.IsClosed() {
-			if conn, err = pgconn.Connect(ctx, url); err != nil {
-				return err
-			}
-		}
-		_, err = conn.Exec(ctx, "insert into kept values (1)").ReadAll()
-		return err
-	}
-}
-
 func createDriversTable(t *testing.T, url string) {
 	t.Helper()
 	harness.Slow.Until(t, "the table is created", func() error {
-		return run("psql", "-Xq", url, "-c", "create table if not exists kept (n int)")
+		return run("psql", "-Xq", url, "-c", harness.KeptTable)
 	})
 }
 
@@ -54,11 +40,9 @@ type driverCluster struct {
 	create func(flags string) string
 }
 
-var findPassword = regexp.MustCompile(`[A-Z2-7]{26}`)
-
 func newDriverCluster(t *testing.T, pooled bool) driverCluster {
 	l := newLAN(t)
-	requireDrivers(t)
+	harness.RequireDrivers(t)
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts+"database: {health_listen: \":8008\"}\n")
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
 	c.serve(t)
@@ -97,32 +81,51 @@ func newDriverCluster(t *testing.T, pooled bool) driverCluster {
 }
 
 // start starts the named drivers with their URLs, and the reference client.
-func (c driverCluster) start(t *testing.T, flags string, names ...string) (reference *harness.Application, drivers []*harness.Application) {
+func (c driverCluster) start(t *testing.T, names ...string) (reference *harness.Application, drivers []*harness.Application) {
 	var urls []string
 	for _, name := range names {
-		urls = append(urls, c.create(flags+" --driver "+name))
+		urls = append(urls, c.create("--driver "+name))
 	}
 	plain := c.create("")
-	password := findPassword.FindString(plain)
 	createDriversTable(t, plain)
 	for i, name := range names {
-		switch url := findPassword.ReplaceAllString(urls[i], password); name {
-		case "pgx":
-			drivers = append(drivers, startWriter(t, name, pgxInsert(url)))
-		case "pgx-direct":
-			direct := pgxInsert(url)
-			drivers = append(drivers, startWriter(t, "pgx with a deadline", func(ctx context.Context) error {
-				ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-				defer cancel()
-				return direct(ctx)
-			}))
-		default:
-			drivers = append(drivers, startDriver(t, name, name, url))
+		url := harness.WithPasswordOf(urls[i], plain)
+		if name != "pgx-direct" {
+			drivers = append(drivers, harness.StartDriver(t, name, url))
+			continue
 		}
+		direct := harness.PgxWriter(name, url)
+		drivers = append(drivers, harness.StartWriter(t, "pgx with a deadline", func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+			defer cancel()
+			return direct(ctx)
+		}))
 	}
-	return startReference(t, c.lan, func(addr string) func(context.Context) error {
-		return pgxInsert(fmt.Sprintf("postgresql://shop:%s@%s/shop", password, addr))
-	}), drivers
+	return startPostgresReference(t, c.lan, plain), drivers
+}
+
+// withAddress returns a URL with another list of hosts.
+func withAddress(url, address string) string {
+	return regexp.MustCompile(`@[^/]*`).ReplaceAllString(url, "@"+address)
+}
+
+// startPostgresReference starts the reference client, with the role and database of url.
+func startPostgresReference(t *testing.T, l lan, url string) *harness.Application {
+	url, _, _ = strings.Cut(url, "?")
+	return startReference(t, l, func(addr string) func(context.Context) error {
+		return harness.PgxWriter("reference", withAddress(url, addr))
+	})
+}
+
+// restartInPlace lowers max_connections, which the primary must apply first.
+func (c driverCluster) restartInPlace(t *testing.T) {
+	limit, _ := strconv.Atoi(cmp.Or(c.Doc.Database.Parameters["max_connections"], "100")) // set only here
+	lower := strconv.Itoa(limit - 1)
+	c.Doc.Database.Parameters = map[string]string{"max_connections": lower}
+	c.publish(t)
+	c.awaitWith(t, harness.Slow, "the rollout has ended", harness.Holds(func(r model.Report) bool {
+		return r.State.Complete[model.PartDatabase].Target.Parameters["max_connections"] == lower
+	}))
 }
 
 // Every driver follows the primary with the URL from `ferryman app create`, and with the
@@ -130,45 +133,25 @@ func (c driverCluster) start(t *testing.T, flags string, names ...string) (refer
 func TestPostgreSQLDrivers(t *testing.T) {
 	c := newDriverCluster(t, false)
 	startHAProxy(t, c.ferryman("haproxy")+"\n")
-	reference, drivers := c.start(t, "", "psycopg", "sqlalchemy", "django", "rails", "jdbc", "jdbc-direct", "asyncpg",
+	reference, drivers := c.start(t, "psycopg", "sqlalchemy", "django", "rails", "jdbc", "jdbc-direct", "asyncpg",
 		"node-postgres", "pgx", "pgx-direct")
 	c.measureDrivers(t, c.lan, reference, drivers)
 }
 
-// With the URL from `ferryman app create --pooled`, no driver sees an error in planned work.
+// With the URL from `ferryman app create --pooled`, no client sees an error in planned work.
 func TestPooledDrivers(t *testing.T) {
 	c := newDriverCluster(t, true)
-	reference, drivers := c.start(t, "--pooled", "psycopg", "sqlalchemy", "django", "rails", "jdbc", "asyncpg", "node-postgres", "pgx")
-	harness.AwaitWrites(t, "the first write", time.Now(), drivers)
+	clients := harness.StartPooledClients(t, c.create)
 	switchOver := func() { c.ferryman("switchover --yes") }
 	for _, work := range []struct {
 		name string
 		run  func()
 	}{
-		{"switchover", switchOver}, {"another switchover", switchOver},
-		{"restart in place", func() {
-			c.Doc.Database.Parameters = map[string]string{"max_connections": "90"}
-			c.publish(t)
-			c.await(t, "the rollout has ended", harness.Holds(func(r model.Report) bool {
-				return r.State.Complete[model.PartDatabase].Target.Parameters["max_connections"] == "90"
-			}))
-		}},
+		{"switchover", switchOver}, {"another switchover", switchOver}, {"restart in place", func() { c.restartInPlace(t) }},
 	} {
 		c.awaitFailoverReady(t)
-		awaitNewWrites(t, harness.Fast, 20, drivers...)
-		for _, a := range drivers {
-			a.Reset()
-		}
-		began := time.Now()
-		work.run()
-		awaitNewWrites(t, harness.Fast, 20, drivers...)
 		t.Log(work.name)
-		logDowntimes(t, began, reference, drivers)
-		for _, a := range drivers {
-			if _, _, errs := a.Since(began); errs != "" {
-				t.Errorf("%s: %s got %s", work.name, a.Name, errs)
-			}
-		}
+		clients.ExpectNoError(t, work.run)
 	}
 }
 
@@ -192,87 +175,105 @@ postgresql:
   pg_hba: [host all all samenet scram-sha-256, host replication all samenet scram-sha-256]
 `
 
-// For comparison, Patroni goes through the same faults behind the same HAProxy configuration.
-func TestPatroniBehindHAProxy(t *testing.T) {
+// patroniCluster is Patroni with etcd on the hosts of a lan. Its first primary is n1.
+type patroniCluster struct {
+	lan
+	home      string
+	dirs      map[string]string
+	processes map[string]*exec.Cmd
+}
+
+func newPatroniCluster(t *testing.T) patroniCluster {
 	l, home := newLAN(t), os.Getenv(harness.PatroniEnv)
 	if home == "" {
 		t.Skip("needs Patroni; scripts/lab/test installs it and runs this")
 	}
+	p := patroniCluster{l, home, map[string]string{}, map[string]*exec.Cmd{}}
 	bin := filepath.Dir(realPostgreSQL(t).(sandbox.PostgresEngine).Program)
 	var peers, stores []string
 	for _, host := range driverHosts {
 		peers, stores = append(peers, host+"=http://"+l.address(host)+":2380"), append(stores, l.address(host)+":2379")
 	}
-	passes := func(host, path string) error {
-		resp, err := (&http.Client{Timeout: time.Second}).Get("http://" + l.address(host) + ":8008" + path)
-		if err == nil && resp.Body.Close() == nil && resp.StatusCode != http.StatusOK {
-			err = fmt.Errorf("%s on %s: %s", path, host, resp.Status)
-		}
-		return err
-	}
-	dirs := map[string]string{}
 	for _, host := range driverHosts {
-		dirs[host] = t.TempDir()
-		at, file := l.address(host), filepath.Join(dirs[host], "patroni.yml")
-		text := fmt.Appendf(nil, patroniConfiguration, host, at, strings.Join(stores, ", "), dirs[host], bin, sandbox.PostgresPassword)
+		p.dirs[host] = t.TempDir()
+		at, file := l.address(host), filepath.Join(p.dirs[host], "patroni.yml")
+		text := fmt.Appendf(nil, patroniConfiguration, host, at, strings.Join(stores, ", "), p.dirs[host], bin, sandbox.PostgresPassword)
 		_, _, err := l.Add(host)
 		if err := errors.Join(err, os.WriteFile(file, text, 0o600)); err != nil {
 			t.Fatalf("cannot prepare %s: %v", host, err)
 		}
 		startProgram(t, "nsenter", "--net="+l.path(host), filepath.Join(home, "bin", "etcd"), "--name", host, "--log-level", "fatal",
-			"--data-dir", filepath.Join(dirs[host], "etcd"), "--initial-cluster", strings.Join(peers, ","),
+			"--data-dir", filepath.Join(p.dirs[host], "etcd"), "--initial-cluster", strings.Join(peers, ","),
 			"--listen-peer-urls", "http://"+at+":2380", "--initial-advertise-peer-urls", "http://"+at+":2380",
 			"--listen-client-urls", "http://"+at+":2379", "--advertise-client-urls", "http://"+at+":2379")
 	}
 	// Killing the first process of a PID namespace kills PostgreSQL as well.
-	processes := map[string]*exec.Cmd{}
 	for _, host := range driverHosts {
 		cmd := exec.CommandContext(t.Context(), "nsenter", "--net="+l.path(host), "unshare", "--pid", "--mount-proc", "--kill-child",
-			filepath.Join(home, "bin", "patroni"), filepath.Join(dirs[host], "patroni.yml"))
+			filepath.Join(home, "bin", "patroni"), filepath.Join(p.dirs[host], "patroni.yml"))
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = cmd.Wait() }) // killed with the test
-		processes[host] = cmd
-		harness.Slow.Until(t, "n1 is the primary", func() error { return passes("n1", "/primary") })
+		p.processes[host] = cmd
+		harness.Slow.Until(t, "n1 is the primary", func() error { return p.passes("n1", "/primary") })
 	}
-	startExampleHAProxy(t, l, "postgresql/haproxy.cfg")
-	url := func(addr string) string {
-		return "postgresql://postgres:" + sandbox.PostgresPassword + "@" + addr + "/postgres"
+	return p
+}
+
+func (p patroniCluster) passes(host, path string) error {
+	resp, err := (&http.Client{Timeout: time.Second}).Get("http://" + p.address(host) + ":8008" + path)
+	if err == nil && resp.Body.Close() == nil && resp.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s on %s: %s", path, host, resp.Status)
 	}
-	proxied := url("127.0.0.1:5000") + "?target_session_attrs=read-write&connect_timeout=2"
+	return err
+}
+
+func (p patroniCluster) url(address string) string {
+	return "postgresql://postgres:" + sandbox.PostgresPassword + "@" + address + "/postgres"
+}
+
+func (p patroniCluster) settle(t *testing.T) {
+	harness.Slow.Until(t, "both replicas are in the quorum", func() (err error) {
+		for _, host := range driverHosts {
+			err = errors.Join(err, p.passes(host, "/read-only-quorum"))
+		}
+		return err
+	})
+}
+
+func (p patroniCluster) awaitPrimary(t *testing.T, accept func(host string) bool) (primary string) {
+	harness.Slow.Until(t, "the expected primary", func() error {
+		for _, primary = range driverHosts {
+			if accept(primary) && p.passes(primary, "/primary") == nil {
+				return nil
+			}
+		}
+		return errors.New("no such host passes /primary")
+	})
+	return primary
+}
+
+func (p patroniCluster) control(t *testing.T, args ...string) {
+	if err := run(filepath.Join(p.home, "bin", "patronictl"), append([]string{"-c", filepath.Join(p.dirs["n1"], "patroni.yml")}, args...)...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// For comparison, Patroni goes through the same faults behind the same HAProxy configuration.
+func TestPatroniBehindHAProxy(t *testing.T) {
+	p := newPatroniCluster(t)
+	startExampleHAProxy(t, p.lan, "postgresql/haproxy.cfg", "7001")
+	proxied := p.url("127.0.0.1:5000") + "?target_session_attrs=read-write&connect_timeout=2"
 	createDriversTable(t, proxied)
 	primary := ""
-	driverFaults{lan: l,
-		settle: func(t *testing.T) {
-			harness.Slow.Until(t, "both replicas are in the quorum", func() (err error) {
-				for _, host := range driverHosts {
-					err = errors.Join(err, passes(host, "/read-only-quorum"))
-				}
-				return err
-			})
-		},
-		awaitPrimary: func(t *testing.T, accept func(string) bool) {
-			harness.Slow.Until(t, "the expected primary", func() error {
-				for _, primary = range driverHosts {
-					if accept(primary) && passes(primary, "/primary") == nil {
-						return nil
-					}
-				}
-				return errors.New("no such host passes /primary")
-			})
-		},
-		switchToN1: func(t *testing.T) {
-			if err := run(filepath.Join(home, "bin", "patronictl"), "-c", filepath.Join(dirs["n1"], "patroni.yml"),
-				"switchover", "--leader", primary, "--candidate", "n1", "--force"); err != nil {
-				t.Fatal(err)
-			}
-		},
+	driverFaults{lan: p.lan, settle: p.settle,
+		awaitPrimary: func(t *testing.T, accept func(string) bool) { primary = p.awaitPrimary(t, accept) },
+		switchToN1:   func(t *testing.T) { p.control(t, "switchover", "--leader", primary, "--candidate", "n1", "--force") },
 		killN1: func(t *testing.T) {
-			if err := processes["n1"].Process.Signal(syscall.SIGKILL); err != nil {
+			if err := p.processes["n1"].Process.Signal(syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 		},
-	}.measure(t, startReference(t, l, func(addr string) func(context.Context) error { return pgxInsert(url(addr)) }),
-		[]*harness.Application{startWriter(t, "pgx", pgxInsert(proxied))})
+	}.measure(t, startPostgresReference(t, p.lan, proxied), []*harness.Application{harness.StartDriver(t, "pgx", proxied)})
 }

@@ -3,16 +3,11 @@
 package e2e
 
 import (
-	"bufio"
 	"context"
-	"errors"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -24,74 +19,12 @@ import (
 // worst case.
 var driverHosts = []string{"n1", "n2", "n3"}
 
-// requireDrivers skips the test unless the stage has installed the drivers.
-func requireDrivers(t *testing.T) {
-	t.Helper()
-	if os.Getenv("FERRYMAN_PYTHON") == "" {
-		t.Skip("needs the drivers of several languages; scripts/lab/test installs them and runs this")
-	}
-}
-
-// startDriver runs a program of testdata/clients until the test ends.
-func startDriver(t *testing.T, name, driver, settings string) *harness.Application {
-	t.Helper()
-	program, file := os.Getenv("FERRYMAN_PYTHON"), "write.py"
-	switch driver {
-	case "ioredis", "node-postgres", "node-redis":
-		program, file = "node", "write.js"
-	case "jdbc", "jdbc-direct":
-		program, file = "java", "Write.java"
-	case "rails":
-		program, file = "ruby", "write.rb"
-	}
-	cmd := exec.CommandContext(t.Context(), program, filepath.Join("testdata", "clients", file), driver, settings)
-	cmd.Stderr = os.Stderr
-	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	a := &harness.Application{Name: name, Errors: map[string]int{}}
-	var reading sync.WaitGroup
-	t.Cleanup(reading.Wait)
-	reading.Go(func() {
-		for lines := bufio.NewScanner(out); lines.Scan(); {
-			a.Record(strings.TrimSuffix(lines.Text(), "ok"))
-		}
-		_ = cmd.Wait() // killed with the test
-	})
-	return a
-}
-
-// startWriter is startDriver for Go. Like it, it adds no timeout to the driver's.
-func startWriter(t *testing.T, name string, put func(context.Context) error) *harness.Application {
-	a := &harness.Application{Name: name, Errors: map[string]int{}}
-	keepWriting(t, a, 50*time.Millisecond, put)
-	return a
-}
-
-func keepWriting(t *testing.T, a *harness.Application, pause time.Duration, put func(context.Context) error) {
-	var writing sync.WaitGroup
-	t.Cleanup(writing.Wait)
-	writing.Go(func() {
-		for ; t.Context().Err() == nil; time.Sleep(pause) {
-			if err := put(t.Context()); err != nil {
-				a.Record(err.Error())
-			} else {
-				a.Record("")
-			}
-		}
-	})
-}
-
 // startReference writes to all hosts at once, so that its downtime is the cluster's own.
 func startReference(t *testing.T, l lan, open func(addr string) func(context.Context) error) *harness.Application {
 	a := &harness.Application{Name: "the cluster", Errors: map[string]int{}}
 	for _, host := range driverHosts {
 		put := open(l.address(host) + ":7001")
-		keepWriting(t, a, 20*time.Millisecond, func(ctx context.Context) error {
+		a.KeepWriting(t, 20*time.Millisecond, func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
 			return put(ctx)
@@ -101,7 +34,7 @@ func startReference(t *testing.T, l lan, open func(addr string) func(context.Con
 }
 
 // startExampleHAProxy runs HAProxy with a file from configs, for the hosts of a lan.
-func startExampleHAProxy(t *testing.T, l lan, example string) {
+func startExampleHAProxy(t *testing.T, l lan, example, port string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("..", "..", "configs", example))
 	if err != nil {
@@ -109,7 +42,7 @@ func startExampleHAProxy(t *testing.T, l lan, example string) {
 	}
 	text := regexp.MustCompile(`(?m)^.* backup resolvers .*\n`).ReplaceAllString(string(raw), "")
 	startHAProxy(t, regexp.MustCompile(`n[123]\.example\.com:\d+`).ReplaceAllStringFunc(text, func(address string) string {
-		return l.address(address[:2]) + ":7001"
+		return l.address(address[:2]) + ":" + port
 	}))
 }
 
@@ -151,7 +84,7 @@ func (f driverFaults) measure(t *testing.T, cluster *harness.Application, driver
 		t.Run(fault.name, func(t *testing.T) {
 			f.settle(t)
 			f.awaitPrimary(t, func(host string) bool { return (host == "n1") != fault.endsOn })
-			awaitNewWrites(t, harness.Fast, 20, drivers...)
+			harness.AwaitNewWrites(t, harness.Fast, 20, drivers...)
 			for _, a := range drivers {
 				a.Reset()
 			}
@@ -159,26 +92,13 @@ func (f driverFaults) measure(t *testing.T, cluster *harness.Application, driver
 			fault.strike(t)
 			defer f.heal(t)
 			f.awaitPrimary(t, func(host string) bool { return (host == "n1") == fault.endsOn })
-			awaitNewWrites(t, harness.Fast, 20, cluster)
+			harness.AwaitNewWrites(t, harness.Fast, 20, cluster)
 			defer logDowntimes(t, began, cluster, drivers)
 			// The goal is 3 s. This limit allows for a busy machine, but not for default timeouts.
-			awaitNewWrites(t, harness.Wait{Timeout: 15 * time.Second, Interval: 50 * time.Millisecond}, 1, drivers...)
-			awaitNewWrites(t, harness.Fast, 20, drivers...)
+			harness.AwaitNewWrites(t, harness.Wait{Timeout: 15 * time.Second, Interval: 50 * time.Millisecond}, 1, drivers...)
+			harness.AwaitNewWrites(t, harness.Fast, 20, drivers...)
 		})
 	}
-}
-
-func awaitNewWrites(t *testing.T, w harness.Wait, want int, all ...*harness.Application) {
-	t.Helper()
-	now := time.Now()
-	w.Until(t, "the clients write", func() (err error) {
-		for _, a := range all {
-			if n, _, _ := a.Since(now); n < want {
-				err = errors.Join(err, fmt.Errorf("%s has made %d writes", a.Name, n))
-			}
-		}
-		return err
-	})
 }
 
 func logDowntimes(t *testing.T, began time.Time, cluster *harness.Application, drivers []*harness.Application) {

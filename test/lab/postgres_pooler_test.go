@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -25,7 +27,9 @@ import (
 // poolerTest is a cluster with the poolers and the application of docs/postgresql/pooler.md.
 type poolerTest struct {
 	*majorTest
-	url, password string
+	password string
+	// clients are those of another application. They use the pooler on n1 until it stops.
+	clients *harness.PooledClients
 }
 
 func newPoolerTest(t *testing.T) poolerTest {
@@ -55,10 +59,25 @@ func newPoolerTest(t *testing.T) poolerTest {
 	if found == nil {
 		t.Fatalf("no URL in:\n%s", out)
 	}
-	p.url, p.password = found[0], found[1]
+	p.password = found[1]
 	p.onAll(t, "ferryman certs database-ca >/srv/orders-ca.pem")
-	p.runInSrv(t, "n1", fmt.Sprintf("pgbench -iq '%s'; psql -Xqc 'create table written (client text, n int)' '%[1]s'", p.url))
+	p.runInSrv(t, "n1", fmt.Sprintf("psql -Xqc 'create table written (client text, n int)' '%s'", found[0]))
 	return p
+}
+
+// startPooledClients runs `ferryman app create` on a host, and its clients outside the hosts.
+func (s labCluster) startPooledClients(t *testing.T, host string) *harness.PooledClients {
+	t.Helper()
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	if err := errors.Join(os.WriteFile(ca, []byte(s.run(t, host, "ferryman certs database-ca")), 0o600),
+		syscall.Mount(hostPath(host, "/etc/hosts"), "/etc/hosts", "", syscall.MS_BIND, "")); err != nil { // in the lab's own namespace
+		t.Fatal(err)
+	}
+	return harness.StartPooledClients(t, func(flags string) string {
+		out := s.run(t, host, "ferryman app create feeds --new-password --yes "+flags)
+		url := regexp.MustCompile(`\S*postgresql://\S+`).FindString(out)
+		return regexp.MustCompile(`sslrootcert=[^&]+`).ReplaceAllString(url, "sslrootcert="+ca)
+	})
 }
 
 func (p poolerTest) connect(ctx context.Context, host, role, password string) (*pgx.Conn, error) {
@@ -79,6 +98,9 @@ func (p poolerTest) mustConnect(t *testing.T, host string) *pgx.Conn {
 type pooledRun struct {
 	errors []error
 	stall  time.Duration
+	// byHost counts the errors by pooler, and interrupted those within a transaction.
+	byHost      map[string]int
+	interrupted int
 }
 
 // during runs work while two clients of each host's pooler write: one keeps its connection, and one
@@ -88,6 +110,7 @@ func (p poolerTest) during(t *testing.T, hosts []string, work func()) (run poole
 	var mu sync.Mutex
 	var clients sync.WaitGroup
 	acknowledged := map[string][]int{}
+	run.byHost = map[string]int{}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer clients.Wait()
 	defer cancel()
@@ -101,12 +124,13 @@ func (p poolerTest) during(t *testing.T, hosts []string, work func()) (run poole
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace
 				var err error
-				began := time.Now()
+				began, open := time.Now(), false
 				if conn == nil {
 					conn, err = p.connect(ctx, host, "shop", p.password)
 				}
 				if err == nil {
 					err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+						open = true
 						_, err := tx.Exec(ctx, "insert into written values ($1, $2)", name, n)
 						return err
 					})
@@ -120,6 +144,9 @@ func (p poolerTest) during(t *testing.T, hosts []string, work func()) (run poole
 					acknowledged[name], run.stall = append(acknowledged[name], n), max(run.stall, time.Since(began))
 				} else if ctx.Err() == nil {
 					run.errors = append(run.errors, fmt.Errorf("%s through %s: %w", began.Format("15:04:05.000"), host, err))
+					if run.byHost[host]++; open {
+						run.interrupted++
+					}
 				}
 				mu.Unlock()
 			}
@@ -155,7 +182,7 @@ func (p poolerTest) during(t *testing.T, hosts []string, work func()) (run poole
 			t.Errorf("acknowledged rows %v are missing (%v)", missing, err)
 		}
 	}
-	t.Logf("%d errors; the longest stall was %s", len(run.errors), run.stall.Round(time.Millisecond))
+	t.Logf("%d errors %v; the longest stall was %s", len(run.errors), run.byHost, run.stall.Round(time.Millisecond))
 	return run
 }
 
@@ -169,29 +196,29 @@ func (r pooledRun) expectNoError(t *testing.T) {
 // planned returns a scenario that runs a command, during which no client may see an error.
 func (p poolerTest) planned(name, command string) scenario {
 	return scenario{name, func(t *testing.T) {
-		stop := p.runUndoable(t, "n1", fmt.Sprintf("systemd-run -q --unit=pgbench --working-directory=/srv "+
-			"pgbench -n -Mprepared -c4 -R20 -T3600 '%s'", p.url), "systemctl stop pgbench || systemctl reset-failed pgbench")
-		defer stop()
-		p.during(t, labHosts, func() {
-			p.runBlock(t, "n2", command)
-			p.awaitWith(t, harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}, "the cluster has settled",
-				func(r model.Report) error { _, err := settledVersion(r); return err })
-		}).expectNoError(t)
-		majorGuide{majorTest: p.majorTest}.expectNoClientError(t)
+		p.clients.ExpectNoError(t, func() {
+			p.during(t, labHosts, func() {
+				p.runBlock(t, "n2", command)
+				p.awaitWith(t, harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}, "the cluster has settled",
+					func(r model.Report) error { _, err := settledVersion(r); return err })
+			}).expectNoError(t)
+		})
 	}}
 }
 
 func TestPoolerGuide(t *testing.T) {
 	p := newPoolerTest(t)
+	p.runLoggingEvents(t, scenario{"logins", p.checkLogins})
+	p.clients = p.startPooledClients(t, "n1")
 	p.runLoggingEvents(t,
-		scenario{"logins", p.checkLogins},
 		p.planned("switchover", "ferryman switchover --yes"),
 		p.planned("restart by switchover", "ferryman desired set database.parameters.shared_buffers=64MB --yes --wait"),
 		p.planned("restart in place", "ferryman desired set database.parameters.max_connections=80 --yes --wait"),
-		scenario{"long transaction", p.runLongTransaction},
-		scenario{"reboot", p.runReboot},
+		scenario{"long transaction", func(t *testing.T) { p.clients.ExpectNoError(t, func() { p.runLongTransaction(t) }) }},
+		scenario{"reboot of another host", func(t *testing.T) { p.clients.ExpectNoError(t, func() { p.runReboot(t, "n2", true) }) }},
 		p.planned("major upgrade", "ferryman upgrade "+p.next.number()+" --approve 17"),
 		p.planned("undo", "ferryman rollout undo --major --yes"),
+		scenario{"reboot of the clients' host", func(t *testing.T) { p.clients.During(t, func() { p.runReboot(t, "n1", false) }) }},
 	)
 }
 
@@ -293,31 +320,44 @@ func (p poolerTest) awaitOffer(t *testing.T, host string, want bool) {
 	})
 }
 
-// runReboot reboots the primary's host in its turn. Its pooler must finish an open transaction.
-func (p poolerTest) runReboot(t *testing.T) {
+// runReboot makes a host the primary, and reboots it in its turn. Only the clients of its pooler may
+// see errors, and only between transactions. With hold, one of those stays open until it stops.
+func (p poolerTest) runReboot(t *testing.T, host string, hold bool) {
+	if harness.PrimaryHost(p.awaitHealthy(t)) != host {
+		p.ferryman(t, host, "switchover --yes "+host)
+	}
 	r := p.awaitHealthy(t)
-	host, others := harness.PrimaryHost(r), harness.Replicas(r)
-	p.during(t, others, func() {
+	run := p.during(t, labHosts, func() {
 		p.awaitOffer(t, host, true)
 		p.run(t, host, "systemd-run -q ferryman hosts run --reboot=always -- true")
 		p.awaitOffer(t, host, false)
 		p.await(t, "the primary has moved", harness.Holds(func(now model.Report) bool {
 			return now.State.Primary.Epoch > r.State.Primary.Epoch && now.State.PoolerPause == nil
 		}))
-		tx := p.begin(t, host)
-		harness.Slow.Until(t, "the pooler refuses new clients", func() error {
-			conn, err := p.connect(t.Context(), host, "shop", p.password)
-			if err != nil {
-				return nil
-			}
-			return errors.Join(errors.New("not yet"), conn.Close(t.Context()))
-		})
-		if err := tx.Commit(t.Context()); err != nil {
-			t.Errorf("the reboot has cut a transaction off: %v", err)
+		if hold {
+			p.commitDuringStop(t, host)
 		}
 		p.awaitOffer(t, host, true)
 		p.awaitHealthy(t)
-	}).expectNoError(t)
+	})
+	if run.byHost[host] == 0 || run.byHost[host] < len(run.errors) || run.interrupted > 0 {
+		t.Errorf("%d transactions were interrupted, and the errors by pooler are %v; want only some on %s: %v",
+			run.interrupted, run.byHost, host, errors.Join(run.errors...))
+	}
+}
+
+func (p poolerTest) commitDuringStop(t *testing.T, host string) {
+	tx := p.begin(t, host)
+	harness.Slow.Until(t, "the pooler refuses new clients", func() error {
+		conn, err := p.connect(t.Context(), host, "shop", p.password)
+		if err != nil {
+			return nil
+		}
+		return errors.Join(errors.New("not yet"), conn.Close(t.Context()))
+	})
+	if err := tx.Commit(t.Context()); err != nil {
+		t.Errorf("the reboot has cut a transaction off: %v", err)
+	}
 }
 
 // runKills kills or suspends a process at each step of a pause. Clients may see errors, but must

@@ -499,7 +499,7 @@ var folders = []struct {
 	{"cmd/agent", []string{cmd + "commands"}},
 
 	{"test/internal/harness", []string{
-		"agent/plan/assess", "agent/state", "dbhooks/redis", "demo/sandbox", "internal/wait", "model",
+		"agent/plan/assess", "agent/state", "dbhooks/redis", "demo/sandbox", "internal/host/port", "internal/wait", "model",
 	}},
 	{"test/internal/random", nil},
 	{"test/internal/sqlmodel", nil},

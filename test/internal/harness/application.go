@@ -34,6 +34,7 @@ type Application struct {
 
 	mu     sync.Mutex
 	wrote  []time.Time
+	total  int
 	Errors map[string]int // counts by message, since the last Reset
 }
 
@@ -42,7 +43,7 @@ func (a *Application) Record(failed string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if failed == "" {
-		a.wrote = append(a.wrote, time.Now())
+		a.wrote, a.total = append(a.wrote, time.Now()), a.total+1
 		return
 	}
 	a.Errors[failed]++
@@ -78,6 +79,16 @@ func (a *Application) Since(t time.Time) (writes int, gap time.Duration, errs st
 	}
 	slices.Sort(all)
 	return writes, max(gap, time.Since(last)), strings.Join(all, "; ")
+}
+
+// Totals returns the number of all acknowledged writes, and of the errors since the last Reset.
+func (a *Application) Totals() (acknowledged, errors int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, n := range a.Errors {
+		errors += n
+	}
+	return a.total, errors
 }
 
 func (a *Application) Reset() {

@@ -98,6 +98,9 @@ func (d Driver) Pool(l Login, poolers []string) (_ Login, caveats []string) {
 		caveats = append(caveats, d.Caveat)
 	case "django":
 		caveats = append(caveats, "set DISABLE_SERVER_SIDE_CURSORS in the database's settings")
+	case "lib/pq":
+		caveats = append(caveats, "with binary_parameters, which pooling requires, this driver cannot write a []byte to jsonb; "+
+			"pass JSON as a string, or use the direct URL")
 	case "rails":
 		caveats = append(caveats, "run migrations with the direct URL, because they take an advisory lock")
 	}

@@ -6,7 +6,7 @@ async function open() {
   if (driver === "node-postgres") {
     const pool = new (require("pg").Pool)({ connectionString: settings });
     pool.on("error", (err) => console.log("idle connection:", err.message));
-    return () => pool.query("insert into kept values (1)");
+    return (n) => pool.query({ name: "insert", text: "insert into kept values ($1, $2)", values: [n, driver] });
   }
   const AsyncFunction = open.constructor;
   const primary = await AsyncFunction("require", "console", settings + "\nreturn primary;")(require, { error() {} });
@@ -14,9 +14,10 @@ async function open() {
 }
 
 open().then(async (write) => {
-  for (;;) {
+  for (let n = 1; ; ) {
     try {
-      await write();
+      await write(n);
+      n++;
       console.log("ok");
     } catch (err) {
       console.log(err.name, err.message);

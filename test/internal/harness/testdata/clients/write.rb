@@ -3,9 +3,11 @@ require "active_record"
 
 $stdout.sync = true
 ActiveRecord::Base.establish_connection(ARGV[1])
+n = 1
 loop do
   begin
-    ActiveRecord::Base.connection.execute("insert into kept values (1)")
+    ActiveRecord::Base.connection.exec_query("insert into kept values ($1, $2)", "SQL", [n, ARGV[0]], prepare: true)
+    n += 1
     puts "ok"
   rescue StandardError => e
     puts "#{e.class} #{e.message.lines.first}"

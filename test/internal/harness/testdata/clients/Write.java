@@ -1,15 +1,19 @@
 import java.sql.Connection;
 import java.sql.DriverManager;
+import java.sql.PreparedStatement;
 import java.sql.SQLException;
-import java.sql.Statement;
 
 // Usage: Write.java DRIVER URL. Writes as an application does, and prints each result.
 class Write {
     public static void main(String[] args) throws InterruptedException {
-        for (; ; Thread.sleep(50)) {
-            try (Connection c = DriverManager.getConnection(args[1]); Statement s = c.createStatement()) {
+        for (int n = 1; ; Thread.sleep(50)) {
+            try (Connection c = DriverManager.getConnection(args[1]);
+                    PreparedStatement s = c.prepareStatement("insert into kept values (?, ?)")) {
                 for (; ; Thread.sleep(50)) {
-                    s.execute("insert into kept values (1)");
+                    s.setInt(1, n);
+                    s.setString(2, args[0]);
+                    s.execute();
+                    n++;
                     System.out.println("ok");
                 }
             } catch (SQLException e) {

@@ -4,8 +4,9 @@ import sys
 import time
 
 driver, settings = sys.argv[1:]
-INSERT = "insert into kept values (1)"
+INSERT = "insert into kept values (%s, %s)"
 connection = None
+n = 1
 
 
 def reset():
@@ -19,7 +20,7 @@ if driver == "psycopg":
     def write():
         global connection
         connection = connection or psycopg.connect(settings, autocommit=True)
-        connection.execute(INSERT)
+        connection.execute(INSERT, (n, driver))
 
 elif driver == "sqlalchemy":
     import sqlalchemy
@@ -28,7 +29,7 @@ elif driver == "sqlalchemy":
 
     def write():
         with engine.begin() as c:
-            c.exec_driver_sql(INSERT)
+            c.exec_driver_sql(INSERT, (n, driver))
 
 elif driver == "django":
     import dj_database_url
@@ -40,7 +41,7 @@ elif driver == "django":
 
     def write():
         with django.db.connection.cursor() as c:
-            c.execute(INSERT)
+            c.execute(INSERT, (n, driver))
 
 elif driver == "asyncpg":
     import asyncio
@@ -52,7 +53,7 @@ elif driver == "asyncpg":
     def write():
         global connection
         connection = connection or run(asyncpg.connect(settings))
-        run(connection.execute(INSERT))
+        run(connection.execute(INSERT % ("$1", "$2"), n, driver))
 
 elif driver == "redis-py":
     exec(settings)
@@ -64,6 +65,7 @@ elif driver == "redis-py":
 while True:
     try:
         write()
+        n += 1
         print("ok", flush=True)
     except Exception as err:
         print(type(err).__name__, *str(err).splitlines()[:1], flush=True)
