@@ -320,8 +320,8 @@ func (p poolerTest) awaitOffer(t *testing.T, host string, want bool) {
 	})
 }
 
-// runReboot makes a host the primary, and reboots it in its turn. Only the clients of its pooler may
-// see errors, and only between transactions. With hold, one of those stays open until it stops.
+// runReboot makes a host the primary, and reboots it in its turn. Only clients of its pooler may
+// see errors, and only between transactions. With hold, a transaction is open when it stops.
 func (p poolerTest) runReboot(t *testing.T, host string, hold bool) {
 	if harness.PrimaryHost(p.awaitHealthy(t)) != host {
 		p.ferryman(t, host, "switchover --yes "+host)

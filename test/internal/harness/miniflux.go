@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -19,7 +20,8 @@ const minifluxRows = `(select split_part(title, '/', 1) as client, split_part(ti
 	from categories where title like '%/%')`
 
 // startMiniflux runs the feed reader Miniflux, which uses lib/pq, until the test ends. It returns
-// two users of its API, whose statements share its connections. It has no feed to fetch.
+// two users of its API, whose statements share its connections. It has no feed to fetch. Its web
+// pages fail with the pooled URL, because they write a []byte to jsonb.
 func startMiniflux(t *testing.T, url string) (users []*Application) {
 	t.Helper()
 	const admin, password = "admin", "a password"
@@ -27,11 +29,16 @@ func startMiniflux(t *testing.T, url string) (users []*Application) {
 	cmd := exec.CommandContext(t.Context(), os.Getenv("FERRYMAN_MINIFLUX"))
 	cmd.Env = []string{"DATABASE_URL=" + url, "LISTEN_ADDR=" + address, "LOG_LEVEL=error", "RUN_MIGRATIONS=1",
 		"CREATE_ADMIN=1", "ADMIN_USERNAME=" + admin, "ADMIN_PASSWORD=" + password}
-	cmd.Stderr = os.Stderr
+	var log bytes.Buffer
+	cmd.Stderr = &log
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("cannot start Miniflux, which the stage must install: %v", err)
 	}
-	t.Cleanup(func() { _ = cmd.Wait() }) // killed with the test
+	t.Cleanup(func() {
+		if _ = cmd.Wait(); t.Failed() { // killed with the test
+			t.Logf("Miniflux's log begins with:\n%.2000s", &log)
+		}
+	})
 
 	var key struct{ Token string } // checking the password takes too long for each request
 	post := func(ctx context.Context, path, body string, answer any) error {

@@ -1,0 +1,259 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman/demo/sandbox"
+	"ferryman/internal/pgbouncer"
+	"ferryman/test/internal/harness"
+)
+
+// TestPoolerBenchmark compares the pooler with a PgBouncer that is configured by hand, and with
+// Patroni behind PgBouncer and HAProxy. It fails only if rows are lost.
+func TestPoolerBenchmark(t *testing.T) {
+	c := newDriverCluster(t, true)
+	url := c.create("--pooled --driver pgx")
+	createDriversTable(t, url)
+	for _, part := range []struct {
+		name    string
+		compare func(*testing.T, string, measurements)
+	}{{"throughput", c.compareThroughput}, {"stalls", c.compareStalls}} {
+		f := measurements{}
+		t.Run(part.name, func(t *testing.T) { part.compare(t, url, f) })
+		for _, name := range slices.Sorted(maps.Keys(f)) {
+			t.Logf("%s: %.2f (%.2f–%.2f)", name, harness.Median(f[name]), slices.Min(f[name]), slices.Max(f[name]))
+		}
+	}
+}
+
+func (f measurements) addLoad() {
+	raw, _ := os.ReadFile("/proc/loadavg") // only for the log
+	load, _ := strconv.ParseFloat(strings.SplitN(string(raw), " ", 2)[0], 64)
+	f["load average"] = append(f["load average"], load)
+}
+
+// startPgBouncer runs PgBouncer in transaction mode on a host, in front of that host's server.
+func startPgBouncer(t *testing.T, l lan, host, port, settings string) {
+	file := filepath.Join(t.TempDir(), "pgbouncer.ini")
+	text := fmt.Sprintf(`[databases]
+* = host=%[1]s port=7001
+[pgbouncer]
+listen_addr = %[1]s
+listen_port = %[2]s
+unix_socket_dir =
+pool_mode = transaction
+auth_type = scram-sha-256
+log_connections = 0
+log_disconnections = 0
+%[3]s
+`, l.address(host), port, settings)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	startProgram(t, "nsenter", "--net="+l.path(host), "pgbouncer", "--quiet", file)
+}
+
+func (c driverCluster) poolerDir(host string) string {
+	return filepath.Join(c.hostDir(host), "data", "pooler")
+}
+
+// poolerProcess returns the PID of `ferryman pooler` on a host.
+func (c driverCluster) poolerProcess(t *testing.T, host string) int {
+	socket, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: filepath.Join(c.poolerDir(host), "control.sock")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.Close()
+	file, err := socket.File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	peer, err := syscall.GetsockoptUcred(int(file.Fd()), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return int(peer.Pid)
+}
+
+var (
+	// sharedSettings matches the lines for TLS, the lookup of roles and the size of the pools.
+	sharedSettings = regexp.MustCompile(`(?m)^(\w+_tls_\w+|auth_file|auth_user|default_pool_size) = .*$`)
+	pgbenchRate    = regexp.MustCompile(`tps = ([\d.]+)`)
+)
+
+// compareThroughput runs pgbench through two PgBouncers on the primary's host. The load only reads,
+// which gives the pooler its largest share of the work. In the rounds of the second, all three
+// `ferryman pooler` processes are suspended, so that their cost counts against the first.
+func (c driverCluster) compareThroughput(t *testing.T, url string, f measurements) {
+	host := harness.PrimaryHost(c.awaitFailoverReady(t))
+	managed, byHand := withAddress(url, c.lan.address(host)+":6432"), withAddress(url, c.lan.address(host)+":6433")
+	if err := run("pgbench", "-iq", managed); err != nil {
+		t.Fatal(err)
+	}
+	shared := sharedSettings.FindAllString(harness.ReadFile(t, filepath.Join(c.poolerDir(host), pgbouncer.ConfigName)), -1)
+	startPgBouncer(t, c.lan, host, "6433", strings.Join(shared, "\n"))
+	createDriversTable(t, byHand) // waits for PgBouncer
+	var poolers []int
+	for _, host := range driverHosts {
+		poolers = append(poolers, c.poolerProcess(t, host))
+	}
+	signal := func(s syscall.Signal) {
+		for _, pid := range poolers {
+			if err := syscall.Kill(pid, s); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	rate := func(url string) float64 {
+		if url == byHand {
+			signal(syscall.SIGSTOP)
+			defer signal(syscall.SIGCONT)
+		}
+		out, err := exec.Command("pgbench", "-nS", "-Mprepared", "-c8", "-t500", url).CombinedOutput()
+		found := pgbenchRate.FindSubmatch(out)
+		if err != nil || found == nil {
+			t.Fatalf("pgbench: %v: %s", err, out)
+		}
+		tps, _ := strconv.ParseFloat(string(found[1]), 64) // it has matched
+		return tps
+	}
+	order := []string{managed, byHand}
+	rate(managed) // opens the server connections
+	rate(byHand)
+	var sum, squares float64 // of the logarithms of the ratios
+	pairs := harness.Rounds(4, 60)
+	for range pairs {
+		tps := map[string]float64{order[0]: rate(order[0]), order[1]: rate(order[1])}
+		slices.Reverse(order)
+		f["throughput: managed, 1/s"] = append(f["throughput: managed, 1/s"], tps[managed])
+		f["throughput: by hand, 1/s"] = append(f["throughput: by hand, 1/s"], tps[byHand])
+		f.addLoad()
+		d := math.Log(tps[managed] / tps[byHand])
+		sum, squares = sum+d, squares+d*d
+	}
+	n := float64(pairs)
+	mean, margin := sum/n, 2*math.Sqrt((squares-sum*sum/n)/(n-1)/n)
+	t.Logf("managed / by hand: %.3f (%.3f–%.3f with 95%% confidence)", math.Exp(mean), math.Exp(mean-margin), math.Exp(mean+margin))
+}
+
+// commonHAProxy has the checks of autobase, a widely used playbook for Patroni.
+const commonHAProxy = `defaults
+    mode tcp
+    retries 2
+    timeout connect 5s
+    timeout client 60m
+    timeout server 60m
+listen primary
+    bind 127.0.0.1:5002
+    option httpchk OPTIONS /primary
+    http-check expect status 200
+    default-server check port 8008 inter 3s fastinter 1s fall 3 rise 4 on-marked-down shutdown-sessions
+`
+
+// startPatroniStacks puts two stacks of PgBouncer and HAProxy before one Patroni cluster, and
+// returns their URLs by name. The tuned one has Ferryman's settings for both programs.
+func startPatroniStacks(t *testing.T, p patroniCluster) map[string][]string {
+	users := filepath.Join(t.TempDir(), "users.txt")
+	if err := os.WriteFile(users, fmt.Appendf(nil, "%q %q\n", "postgres", sandbox.PostgresPassword), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	common := commonHAProxy
+	for _, host := range driverHosts {
+		startPgBouncer(t, p.lan, host, "6432", "auth_file = "+users)
+		startPgBouncer(t, p.lan, host, "6433", "auth_file = "+users+"\nserver_login_retry = 0.1")
+		common += fmt.Sprintf("    server %s %s:6432\n", host, p.address(host))
+	}
+	p.settle(t)
+	startHAProxy(t, common)
+	startExampleHAProxy(t, p.lan, "postgresql/haproxy.cfg", "6433")
+	createDriversTable(t, p.url("127.0.0.1:5000"))
+	thrice := func(address string) []string {
+		return slices.Repeat([]string{p.url(address) + "?connect_timeout=10"}, 3)
+	}
+	return map[string][]string{"common": thrice("127.0.0.1:5002"), "tuned": thrice("127.0.0.1:5000")}
+}
+
+func (c driverCluster) compareStalls(t *testing.T, url string, f measurements) {
+	p := newPatroniCluster(t)
+	theirs, ours := startPatroniStacks(t, p), map[string][]string{}
+	for _, host := range driverHosts {
+		ours["pooler"] = append(ours["pooler"], withAddress(url, c.lan.address(host)+":6432"))
+	}
+	measureOurs := func(name string, work func(*testing.T)) {
+		t.Run(name+", Ferryman", func(t *testing.T) {
+			c.awaitFailoverReady(t)
+			measureStalls(t, f, name+", Ferryman", startPostgresReference(t, c.lan, url), ours, work)
+		})
+	}
+	measureTheirs := func(name string, args func(primary string) []string) {
+		t.Run(name+", Patroni", func(t *testing.T) {
+			p.settle(t)
+			primary := p.awaitPrimary(t, func(string) bool { return true })
+			measureStalls(t, f, name+", Patroni", startPostgresReference(t, p.lan, p.url("")), theirs, func(t *testing.T) {
+				p.control(t, args(primary)...)
+			})
+		})
+	}
+	for range harness.Rounds(1, 5) {
+		measureOurs("switchover", func(*testing.T) { c.ferryman("switchover --yes") })
+		measureTheirs("switchover", func(primary string) []string {
+			next := driverHosts[(slices.Index(driverHosts, primary)+1)%len(driverHosts)]
+			return []string{"switchover", "--leader", primary, "--candidate", next, "--force"}
+		})
+		measureOurs("restart", c.restartInPlace)
+		measureTheirs("restart", func(primary string) []string { return []string{"restart", "drivers", primary, "--force"} })
+	}
+}
+
+// measureStalls runs work while one client writes to each URL. For each stack it records the errors
+// of all its clients, and the longest time that one of them went without a write.
+func measureStalls(t *testing.T, f measurements, name string, reference *harness.Application, stacks map[string][]string, work func(*testing.T)) {
+	all, clients := []*harness.Application{reference}, map[string][]*harness.Application{}
+	for stack, urls := range stacks {
+		for i, url := range urls {
+			a := &harness.Application{Name: fmt.Sprint(t.Name(), stack, i), Errors: map[string]int{}}
+			a.KeepWriting(t, 20*time.Millisecond, harness.PgxWriter(a.Name, url))
+			all, clients[stack] = append(all, a), append(clients[stack], a)
+		}
+	}
+	harness.AwaitNewWrites(t, harness.Slow, 20, all...)
+	for _, a := range all {
+		a.Reset()
+	}
+	began := time.Now()
+	work(t)
+	harness.AwaitNewWrites(t, harness.Slow, 20, all...)
+	_, downtime, _ := reference.Since(began)
+	f.add(name+": cluster's downtime, s", downtime)
+	f.addLoad()
+	for stack, urls := range stacks {
+		longest, errors, example := time.Duration(0), 0, ""
+		for _, a := range clients[stack] {
+			_, stall, messages := a.Since(began)
+			_, failed := a.Totals()
+			longest, errors, example = max(longest, stall), errors+failed, max(example, messages)
+		}
+		prefix := name + ": " + stack
+		f.add(prefix+", stall, s", longest)
+		f.add(prefix+", stall beyond the downtime, s", longest-downtime)
+		f[prefix+", errors"] = append(f[prefix+", errors"], float64(errors))
+		t.Logf("%s: %.2f s for a downtime of %.2f s; %d errors %.400s", stack, longest.Seconds(), downtime.Seconds(), errors, example)
+		harness.CheckRows(t, urls[0], "kept", clients[stack]...)
+	}
+}
