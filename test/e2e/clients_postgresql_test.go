@@ -123,7 +123,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	if err := os.WriteFile(users, fmt.Appendf(nil, "%q %q\n", "postgres", sandbox.PostgresPassword), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	pooler := hosts.example(t, "pgbouncer.ini", "127.0.0.1", own, "= *", "= "+own, "\nserver_tls", "\n;server_tls",
+	pooler := hosts.example(t, "pgbouncer.ini", "127.0.0.1", own, "\nserver_tls", "\n;server_tls",
 		"/etc/pgbouncer/userlist.txt", users, "[pgbouncer]", "[pgbouncer]\nunix_socket_dir =")
 	if _, err := psql(t.Context(), withDefaultDatabase(t, services), "orders", "create database orders"); err != nil {
 		t.Fatal(err)

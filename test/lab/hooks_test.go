@@ -100,7 +100,8 @@ func (s postgresCluster) addHooks(t *testing.T, poolerHost string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	here := strings.NewReplacer("127.0.0.1 port=5000", virtualAddress, "\nserver_tls", "\n;server_tls")
+	here := strings.NewReplacer("127.0.0.1 port=5000", virtualAddress, "\nserver_tls", "\n;server_tls",
+		";listen_addr", "listen_addr", ";client_tls", "client_tls")
 	s.run(t, poolerHost, aptInstall+"pgbouncer")
 	s.put(t, poolerHost, map[string]string{
 		"/etc/pgbouncer/pgbouncer.ini": here.Replace(string(example)),
