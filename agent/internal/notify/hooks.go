@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"ferryman/agent/hooks"
-	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -35,12 +34,15 @@ const (
 
 // HookConfig holds the dependencies of a Notifier.
 type HookConfig struct {
-	Hooks    []hooks.Hook
-	Self     model.Member
-	Cluster  string // the cluster's name
-	DataDir  string
-	Store    *state.Store
-	Runner   *runner.Runner
+	Hooks   []hooks.Hook
+	Self    model.Member
+	Cluster string // the cluster's name
+	DataDir string
+	Store   *state.Store
+	Runner  interface { // a runner.Runner
+		Status() model.NodeStatus
+		Changed(seq uint64) <-chan struct{}
+	}
 	CaughtUp func() bool
 	// HoldsLease reports whether this node's lease is running, and LeaderContact when the node last
 	// heard from a Raft leader.
