@@ -30,15 +30,19 @@ func (n *node) dnsProblem() string {
 }
 
 // reportWhetherDatabasesStay lets the leader tell a stop of the agent from a shutdown of its host.
-// Only the latter is worth a switchover that clients cannot follow.
+// Only the latter is worth a switchover that clients cannot follow, and stops the pooler.
 func (n *node) reportWhetherDatabasesStay() {
-	if n.host == nil || len(n.group.State().DNSPolicy().Names()) == 0 {
+	if n.host == nil || len(n.group.State().DNSPolicy().Names()) == 0 && n.pooler.Status() == nil {
 		return
 	}
 	if bus, ok := n.host.units.(*systemd.Bus); ok {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		n.databasesStay.Store(bus.HostStaysUp(ctx))
+		if bus.HostStaysUp(ctx) {
+			n.databasesStay.Store(len(n.group.State().DNSPolicy().Names()) > 0)
+		} else {
+			n.pooler.AnnounceShutdown()
+		}
 		n.board.Refresh()
 	}
 }

@@ -203,7 +203,10 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Hold: func(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
 			return n.lease.Hold(ctx, epoch)
 		},
-		Before: func(ctx context.Context, s model.Step) { n.hooks.BeforeStep(ctx, s) },
+		Before: func(ctx context.Context, s model.Step) {
+			n.hooks.BeforeStep(ctx, s)
+			n.pooler.BeforeStep(ctx, s)
+		},
 		Paused: n.paused, Repository: n.repository, State: func() model.State { return n.group.State() },
 		StateChanged:  n.group.Store.Changed,
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },

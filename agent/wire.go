@@ -125,7 +125,7 @@ func (n *node) wire(known membership.Contacts, src source.Source, hosts reconcil
 			Group: g, Database: db, Dir: cfg.PoolerDir(), Unit: cfg.Instance.PoolerUnit(), Units: n.host.units,
 			CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged,
 		}
-		n.endpoints.Pooler = n.pooler.Status
+		n.endpoints.Pooler = n.pooler
 	}
 	clusterName := model.ClusterName(n.clusterID())
 	n.hooks = notify.NewHookNotifier(notify.HookConfig{

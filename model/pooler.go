@@ -108,6 +108,8 @@ type PoolerStatus struct {
 	Version string `json:"version,omitempty"`
 	// Running reports that PgBouncer responds and has the current configuration.
 	Running bool `json:"running"`
+	// Stopping reports that it, or its host, is about to stop.
+	Stopping bool `json:"stopping,omitempty"`
 	// Target is the address of the server to which it forwards.
 	Target string `json:"target,omitempty"`
 	// Clients counts the connected clients, and Waiting those that wait for a server connection.
@@ -119,9 +121,12 @@ type PoolerStatus struct {
 	Paused  bool     `json:"paused,omitempty"`
 	Open    []string `json:"open,omitempty"`
 	Drained int64    `json:"drained,omitempty"`
-	// Problem says why clients cannot use the pooler, with the remedy.
+	// Problem says why clients cannot use the pooler, with the remedy. If it is Running, some can.
 	Problem string `json:"problem,omitempty"`
 }
 
 // Serves reports whether clients can use the pooler. p may be nil.
 func (p *PoolerStatus) Serves() bool { return p != nil && p.Running }
+
+// TakesClients reports whether new clients should be sent to the pooler. p may be nil.
+func (p *PoolerStatus) TakesClients() bool { return p.Serves() && !p.Stopping }

@@ -40,7 +40,7 @@ func (r report) poolerState(id model.NodeID) text {
 	if pooler.Paused {
 		parts, look = append(parts, "paused"), amber
 	}
-	if !r.State.OffersPooler(id) {
+	if !r.State.OffersPooler(id) || pooler.Stopping {
 		parts = append(parts, "withdrawn")
 	}
 	return text{strings.Join(parts, ", "), look}
@@ -50,6 +50,9 @@ func (r report) poolerState(id model.NodeID) text {
 func PoolerProblem(status model.NodeStatus) string {
 	if status.Pooler == nil || status.Pooler.Problem == "" {
 		return ""
+	}
+	if status.Pooler.Running {
+		return "the pooler cannot serve some clients: " + status.Pooler.Problem
 	}
 	return "the pooler is not working: " + status.Pooler.Problem
 }

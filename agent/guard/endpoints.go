@@ -107,7 +107,7 @@ func (o *clientEndpoints) handler() http.Handler {
 		return o.health.handler()
 	}
 	_, port, _ := net.SplitHostPort(o.Spec.Listen)
-	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port,
+	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port, poolerDir: o.Spec.PoolerDir,
 		cluster: o.Cluster, asked: newGlance[model.Report](), heard: o.heard.Load}
 	p.told = func() (sentinel.Topology, bool) {
 		t := o.topology()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ferryman/agent/sentinel"
+	"ferryman/internal/pgbouncer"
 	"ferryman/model"
 )
 
@@ -32,6 +33,8 @@ type patroni struct {
 	node    string
 	version string
 	port    string // of this API, the same on every node
+	// poolerDir is as in Spec.
+	poolerDir string
 	// told returns the last topology from the agent and whether it is still valid. heard returns
 	// when it arrived, in Unix seconds.
 	told  func() (sentinel.Topology, bool)
@@ -85,7 +88,7 @@ func (p *patroni) handler() http.Handler {
 		})
 	}
 	mux.HandleFunc("/pooler", func(w http.ResponseWriter, r *http.Request) { // it does not need the local database
-		if allowReadOnly(w, r) && !p.topology().Pooler {
+		if allowReadOnly(w, r) && !(p.topology().Pooler && pgbouncer.TakesClients(r.Context(), p.poolerDir)) {
 			http.Error(w, "the pooler is not running, or its host is about to go down", http.StatusServiceUnavailable)
 		}
 	})

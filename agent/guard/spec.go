@@ -44,6 +44,8 @@ type Spec struct {
 	// endpoints also report on the cluster.
 	Agent string `json:"agent,omitempty"`
 	Node  string `json:"node,omitempty"`
+	// PoolerDir has the files of the node's pooler, if the health endpoints report on one.
+	PoolerDir string `json:"poolerDir,omitempty"`
 	// AgentDir and TLSDir are the agent's data and certificate directories, for Config.Failsafe.
 	AgentDir string `json:"agentDir,omitempty"`
 	TLSDir   string `json:"tlsDir,omitempty"`

@@ -34,7 +34,7 @@ type Topology struct {
 	Sync int `json:"sync,omitempty"`
 	// Position is the primary's last known LSN or replication offset, or zero.
 	Position uint64 `json:"position,omitempty"`
-	// Pooler reports that the local node's pooler takes new clients.
+	// Pooler reports that new clients should be sent to the local node's pooler, if it is running.
 	Pooler bool `json:"pooler,omitempty"`
 	// Held reports that automatic failover is not active.
 	Held bool `json:"held,omitempty"`

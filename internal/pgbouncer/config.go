@@ -31,6 +31,9 @@ type Directive struct {
 	CAs             string `json:"cas"`
 	// MaxWait is how long a client may wait for a server connection. It outlasts every pause.
 	MaxWait model.Duration `json:"maxWait"`
+	// Notice is how long a stopping pooler still takes new clients, while DNS caches and load
+	// balancers learn of its stop.
+	Notice model.Duration `json:"notice,omitempty"`
 
 	// Current reports that the agent is certain of Rules and of the remaining fields.
 	Current bool `json:"current"`

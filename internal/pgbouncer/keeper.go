@@ -13,10 +13,12 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -28,7 +30,7 @@ const (
 	consoleTimeout = 2 * time.Second
 	// hungAfter is how long PgBouncer may leave its console unanswered before it is killed.
 	hungAfter = 15 * time.Second
-	// loginTime is ample for a login to the server.
+	// loginTime is how long one call waits for the logins to the server.
 	loginTime = 500 * time.Millisecond
 	// maxOpen limits the transactions that a status describes.
 	maxOpen = 3
@@ -38,23 +40,28 @@ const (
 type keeper struct {
 	dir string
 	log *slog.Logger
+	// running and stopping are as in model.PoolerStatus.
+	running, stopping atomic.Bool
 
-	mu         sync.Mutex
-	directive  *Directive // with the target and the pause that are in effect
-	confirmed  time.Time  // when the agent was last certain of those
-	pause      int64      // the latest pause
-	pauseBegan time.Time
-	pauseEnds  time.Time // its deadline
-	server     server    // as of the last successful survey
-	surveyed   time.Time
-	pools      int
-	members    []netip.Addr
-	resolved   []string // the names of members
-	moved      bool     // transactions may remain on a former primary
+	mu        sync.Mutex
+	directive *Directive // with the target and the pause that are in effect
+	confirmed time.Time  // when the agent was last certain of those
+	pause     int64      // the latest pause
+	pauseEnds time.Time  // its deadline
+	server    server     // as of the last successful survey
+	surveyed  time.Time
+	pools     int
+	members   []netip.Addr
+	resolved  []string // the names of members
+	checked   string   // the rules that lockout is about
+	lockout   error
+	moved     bool // transactions may remain on a former primary
 
 	process  *process
+	narrowed bool // its pools do not grow
 	answered time.Time
 	loaded   map[string]string // the files that PgBouncer has read
+	size     int               // the size of a pool in those files
 	problem  string
 }
 
@@ -68,15 +75,23 @@ func (k *keeper) follow(ctx context.Context, d *Directive) model.PoolerStatus {
 	if k.directive == nil {
 		return model.PoolerStatus{}
 	}
-	if !slices.Equal(k.resolved, k.directive.Members) || len(k.members) == 0 {
+	resolves := !slices.Equal(k.resolved, k.directive.Members) || len(k.members) == 0
+	if resolves {
 		k.resolved, k.members = k.directive.Members, k.directive.resolveMembers(ctx)
+	}
+	if resolves || k.checked != k.directive.Rules {
+		k.checked, k.lockout = k.directive.Rules, CheckLockout(k.directive.Rules, k.members)
 	}
 	ctx, cancel := context.WithTimeout(ctx, consoleTimeout)
 	defer cancel()
 	status, err := k.reconcile(ctx, *k.directive)
 	if status.Running = err == nil; err != nil {
 		status.Problem = err.Error()
+	} else if k.lockout != nil {
+		status.Problem = "database.access: " + k.lockout.Error()
 	}
+	k.running.Store(status.Running)
+	status.Stopping = k.stopping.Load()
 	if status.Problem != k.problem {
 		k.log.Warn("the pooler's condition has changed", "problem", cmp.Or(status.Problem, "none"))
 	}
@@ -94,8 +109,7 @@ func (k *keeper) accept(d Directive) {
 		d.Pause = 0
 	}
 	if d.Current && d.Pause != 0 && d.Pause != k.pause {
-		k.pause, k.pauseBegan, k.surveyed = d.Pause, time.Now(), time.Time{}
-		k.pauseEnds = k.pauseBegan.Add(d.PauseFor.Std())
+		k.pause, k.pauseEnds, k.surveyed = d.Pause, time.Now().Add(d.PauseFor.Std()), time.Time{}
 	}
 	k.directive = &d
 }
@@ -148,10 +162,14 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 	}
 	k.answered = time.Now()
 	paused := slices.ContainsFunc(state, func(r row) bool { return r["key"] == "paused" && r["value"] == "yes" })
-	switch status.Paused = d.Pause != 0 && time.Now().Before(k.pauseEnds); {
-	case status.Paused && !paused:
+	if status.Paused = d.Pause != 0 && time.Now().Before(k.pauseEnds); status.Paused && !paused {
 		return status, errors.Join(failed, k.beginPause(ctx))
-	case paused && !status.Paused:
+	}
+	if k.narrowed {
+		_, err = k.process.run(ctx, k.dir, fmt.Sprint("SET default_pool_size = ", k.size))
+		k.narrowed, failed = err != nil, errors.Join(failed, err)
+	}
+	if paused && !status.Paused {
 		_, err = k.process.run(ctx, k.dir, "RESUME")
 	}
 	if k.moved && !status.Paused {
@@ -160,15 +178,30 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 	return status, errors.Join(failed, err, k.count(ctx, d, &status))
 }
 
-// beginPause briefly yields to logins to the server. PgBouncer would count an interrupted one as
-// failed, and refuse new queries after the pause until another has succeeded.
+// beginPause does nothing while a login to the server is in progress. The next call tries again.
 func (k *keeper) beginPause(ctx context.Context) error {
-	pools, err := k.process.run(ctx, k.dir, "SHOW POOLS")
-	logsIn := func(p row) bool { return p.number("sv_login") > 0 }
-	if err != nil || slices.ContainsFunc(pools, logsIn) && time.Since(k.pauseBegan) < loginTime {
+	if ended, err := k.awaitLogins(ctx); !ended {
 		return err
 	}
 	return k.process.cmd.Process.Signal(syscall.SIGUSR1) // the command PAUSE would block the console
+}
+
+// awaitLogins reports whether the logins to the server have ended within loginTime. PgBouncer counts
+// one that a pause or a reload interrupts as failed, and then disconnects each client that sends a
+// query before another has succeeded. A growing pool begins a login as soon as the last has ended, so
+// the pools are kept from growing until reconcile restores their size. Their connections stay in use.
+func (k *keeper) awaitLogins(ctx context.Context) (ended bool, err error) {
+	k.narrowed = true
+	if _, err := k.process.run(ctx, k.dir, "SET default_pool_size = 1"); err != nil {
+		return false, err
+	}
+	for deadline := time.Now().Add(loginTime); time.Now().Before(deadline); wait.Sleep(ctx, time.Millisecond) {
+		pools, err := k.process.run(ctx, k.dir, "SHOW POOLS")
+		if err != nil || !slices.ContainsFunc(pools, func(p row) bool { return p.number("sv_login") > 0 }) {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }
 
 // targetName is the file that tells the operator where clients are sent.
@@ -183,7 +216,8 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 	if k.process != nil {
 		version = k.process.version
 	}
-	files, err := d.files(k.dir, version, poolSize(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools), k.members)
+	size := poolSize(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools)
+	files, err := d.files(k.dir, version, size, k.members)
 	if err != nil {
 		return err
 	}
@@ -199,10 +233,15 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 		k.process, err = start(ctx, k.dir, d)
 		k.answered = time.Now()
 	} else {
+		// New TLS settings interrupt logins, and in 1.23 every RELOAD does. Those to a former
+		// primary may hang.
+		if d.Target == k.loaded[targetName] {
+			_, _ = k.awaitLogins(ctx) // RELOAD reports an error of the console
+		}
 		_, err = k.process.run(ctx, k.dir, "RELOAD")
 	}
 	if err == nil {
-		k.loaded = files
+		k.loaded, k.size = files, size
 	}
 	return err
 }
@@ -211,6 +250,7 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 const usualConnections = 97
 
 func (k *keeper) stop() {
+	k.running.Store(false)
 	if k.process != nil {
 		k.process.stop()
 	}

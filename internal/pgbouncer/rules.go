@@ -21,7 +21,14 @@ type rule struct {
 	address string
 	// method is reject unless the pooler can authenticate the client as the server would.
 	method string
+	trusts bool // the server asks for no password
+	line   string
 }
+
+// admitsPooler reports whether a pooler can log in to a server by r.
+func (r rule) admitsPooler() bool { return r.method != "reject" || r.trusts }
+
+func isReject(line string) bool { return slices.Contains(hbaField.FindAllString(line, -1), "reject") }
 
 var (
 	hbaField  = regexp.MustCompile(`#.*|(?:"[^"]*"|,\s*|[^\s",#])+`)
@@ -35,7 +42,7 @@ func parseRule(line string) (*rule, error) {
 	if len(fields) == 0 || fields[0] == "local" || fields[0] == "hostgssenc" {
 		return nil, nil
 	}
-	r := &rule{kind: strings.Replace(fields[0], "hostnogssenc", "host", 1)}
+	r := &rule{kind: strings.Replace(fields[0], "hostnogssenc", "host", 1), line: strings.Join(fields, " ")}
 	if len(fields) < 5 || !slices.Contains([]string{"host", "hostssl", "hostnossl"}, r.kind) {
 		return nil, errors.New("the line is not a single, complete rule")
 	}
@@ -58,7 +65,7 @@ func parseRule(line string) (*rule, error) {
 		return nil, fmt.Errorf("PgBouncer cannot match the address %s; give a network such as 192.0.2.0/24", r.address)
 	}
 	if r.method = fields[0]; len(fields) > 1 || r.method != "scram-sha-256" && r.method != "md5" {
-		r.method = "reject"
+		r.method, r.trusts = "reject", len(fields) == 1 && r.method == "trust"
 	}
 	return r, nil
 }
@@ -122,7 +129,7 @@ func clientRules(lines, agentRole string, own []netip.Prefix, members []netip.Ad
 		}
 	}
 	// PgBouncer has this superuser's password, and so would admit it without asking the server.
-	write(rule{"host", "all", quote(agentRole), "all", "reject"})
+	write(rule{kind: "host", databases: "all", roles: quote(agentRole), address: "all", method: "reject"})
 	for line := range strings.Lines(lines) {
 		r, err := parseRule(line)
 		if err != nil {
@@ -165,7 +172,7 @@ func AdmitPoolers(lines string, sources []string) string {
 		}
 		kept = append(kept, line)
 		r, _ := parseRule(line) // the pooler does not run with such a rule
-		if r != nil && !slices.Contains(hbaField.FindAllString(line, -1), "reject") {
+		if r != nil && !isReject(line) {
 			end = len(kept)
 		}
 		if r == nil || r.method == "reject" || r.isLocal() {

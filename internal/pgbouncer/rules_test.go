@@ -101,3 +101,29 @@ func TestPoolsFitTheServer(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckLockout(t *testing.T) {
+	const shop = "hostssl shop shop 192.0.2.0/24 md5"
+	for lines, locks := range map[string]bool{
+		"host all all 10.0.0.0/8 reject;" + shop:                                     true,
+		"hostssl all all samenet cert;" + shop:                                       true,
+		"host sameuser all samehost ident;" + shop:                                   true,
+		"host all all 10.1.2.4/32 md5 clientcert=verify-ca;" + shop:                  true,
+		shop + ";hostssl all all all cert":                                           true,
+		shop + ";host shop all all reject;host wiki wiki all md5":                    true,
+		"host all shop samehost md5;host all all samenet reject;" + shop:             true,
+		"host all batch samenet cert;host all all all md5":                           true,
+		"host all batch samenet cert;host all batch all reject;host all all all md5": false,
+		"host all postgres samenet cert;host all all all md5":                        false,
+		"host shop shop 10.1.0.0/16 md5;host all all samenet reject;" + shop:         false,
+		shop + ";host all all all reject":                                            false,
+		"host all all 192.0.0.0/8 reject;host all all 127.0.0.1/32 ident;" + shop:    false,
+		"host all all samenet trust;hostnossl all all all reject;" + shop:            false,
+		"host all wiki samenet reject;host replication all all cert;" + shop:         false,
+		"host all shop all reject;host all all all md5":                              false,
+	} {
+		if err := CheckLockout(strings.ReplaceAll(lines, ";", "\n"), members); (err != nil) != locks {
+			t.Errorf("%s: got %v", lines, err)
+		}
+	}
+}

@@ -27,8 +27,11 @@ const (
 	directiveName = "directive.json"
 )
 
-// Run runs the pooler in dir until ctx is done. Only one may run there at a time.
-func Run(ctx context.Context, dir string, log *slog.Logger) error {
+// Run runs the pooler in dir until stop is done and the directive's notice has passed. Only one may
+// run there at a time.
+func Run(stop context.Context, dir string, log *slog.Logger) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
+	defer cancel()
 	k := &keeper{dir: dir, log: log}
 	if d, err := Saved(dir); err == nil {
 		k.accept(d)
@@ -44,6 +47,10 @@ func Run(ctx context.Context, dir string, log *slog.Logger) error {
 		return err
 	}
 	server := &http.Server{ReadTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet {
+			_ = json.NewEncoder(w).Encode(model.PoolerStatus{Running: k.running.Load(), Stopping: k.stopping.Load()})
+			return
+		}
 		var d Directive
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
@@ -59,6 +66,11 @@ func Run(ctx context.Context, dir string, log *slog.Logger) error {
 			k.follow(ctx, nil)
 		}
 	})
+	tasks.Go(func() {
+		defer cancel()
+		<-stop.Done()
+		wait.Sleep(ctx, k.announceStop())
+	})
 	for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second/2) {
 		k.follow(ctx, nil)
 	}
@@ -66,6 +78,25 @@ func Run(ctx context.Context, dir string, log *slog.Logger) error {
 	tasks.Wait()
 	k.stop()
 	return err
+}
+
+// announceStop returns how long the pooler should still take clients.
+func (k *keeper) announceStop() time.Duration {
+	k.stopping.Store(true)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.process == nil {
+		return 0
+	}
+	return k.directive.Notice.Std()
+}
+
+// TakesClients reports whether new clients should be sent to the pooler in dir. It needs no agent.
+func TakesClients(ctx context.Context, dir string) bool {
+	c := NewClient(dir)
+	defer c.Close()
+	status, err := c.call(ctx, http.MethodGet, nil)
+	return err == nil && status.TakesClients()
 }
 
 // Saved returns the latest directive for the pooler in dir. It is never Current.
@@ -106,9 +137,13 @@ func (c *Client) Save(d Directive) error {
 }
 
 // Send returns the pooler's status once it has acted on d. It does not wait for transactions.
-func (c *Client) Send(ctx context.Context, d Directive) (status model.PoolerStatus, err error) {
+func (c *Client) Send(ctx context.Context, d Directive) (model.PoolerStatus, error) {
 	raw, _ := json.Marshal(d) // cannot fail for these field types
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://pooler/", bytes.NewReader(raw))
+	return c.call(ctx, http.MethodPost, raw)
+}
+
+func (c *Client) call(ctx context.Context, method string, body []byte) (status model.PoolerStatus, err error) {
+	request, err := http.NewRequestWithContext(ctx, method, "http://pooler/", bytes.NewReader(body))
 	if err != nil {
 		return status, err
 	}

@@ -335,6 +335,7 @@ var folders = []struct {
 	{"agent/sentinel", []string{"internal/wait"}},
 	{"agent/guard", []string{
 		"agent/hooks", "agent/sentinel", "agent/state/operation", "dbhooks", "internal/wait", "model", "systemd",
+		"internal/pgbouncer",
 	}},
 	{"agent/identity", []string{"internal/text", "model"}},
 	{"agent/source", []string{

@@ -66,7 +66,7 @@ func NewGuardController(cfg config.Config, db config.Database, version, database
 		AgentDir: cfg.DataDir, TLSDir: cfg.TLS.Dir,
 	}
 	if database.HasClusterEndpoints(db) {
-		spec.Agent, spec.Node = cfg.ControlSocket, cfg.Node.Name
+		spec.Agent, spec.Node, spec.PoolerDir = cfg.ControlSocket, cfg.Node.Name, cfg.PoolerDir()
 	}
 	if len(cfg.Hooks) > 0 {
 		spec.Hooks = cfg.Hooks

@@ -66,7 +66,7 @@ func describe(s model.State, v model.View, now time.Time) *picture {
 		if in := svc.LastKnown(); len(builtin.Get(m.Services[i].Engine).Roles) > 0 {
 			n.serves = in.Healthy && !in.Drained && !svc.Spare && (seen.Reachable || now.Sub(seen.Contact) < silentFor)
 		}
-		n.pools = s.OffersPooler(m.ID) && seen.Status.Pooler.Serves() && (seen.Reachable || now.Sub(seen.Contact) < silentFor)
+		n.pools = s.OffersPooler(m.ID) && seen.Status.Pooler.TakesClients() && (seen.Reachable || now.Sub(seen.Contact) < silentFor)
 		n.uncertified = slices.DeleteFunc(policy.Names(), func(name string) bool { return isCertified(s, m.ID, svc, name) })
 		// The names may be in use by now, and their former host is of no use to any client.
 		if m.ID == p.primary && (m.ID != s.Primary.Node || s.Primary.Epoch > 1 && s.Primary.Since.After(s.Accepted.At)) {

@@ -47,8 +47,8 @@ type EndpointUpdater struct {
 	// ProbeDatabase connects to a member's database through the local engine. It returns
 	// model.ErrUnsupported if there is none that can.
 	ProbeDatabase func(ctx context.Context, address string) error
-	// Pooler returns the status of the node's pooler. It may be nil.
-	Pooler func() *model.PoolerStatus
+	// Pooler is nil if the node cannot have one.
+	Pooler *PoolerDirector
 	// Changed is called when Problem changes.
 	Changed func()
 	Log     *slog.Logger
@@ -107,7 +107,7 @@ func (u *EndpointUpdater) Run(ctx context.Context) {
 			}
 		}
 		if t, ok := topology(s, u.Group.Self, u.Config); ok && u.CaughtUp() {
-			t.Position, t.Pooler = position, u.Pooler != nil && u.Pooler().Serves() && s.OffersPooler(u.Group.Self)
+			t.Position, t.Pooler = position, s.OffersPooler(u.Group.Self) && !u.Pooler.hostIsStopping()
 			t = probes.annotate(t)
 			if now-lastContact < staleAfter(s.Primary) {
 				t.Until = now + model.RestartLease.Std()

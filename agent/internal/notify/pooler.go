@@ -30,6 +30,10 @@ const (
 	poolerPoll = time.Second
 	// drainPoll is short, because clients are waiting while the last transactions end.
 	drainPoll = 2 * time.Millisecond
+	// poolerNotice is how long the leader and a load balancer take to learn that a pooler is
+	// stopping. With the DNS name's TTL, it delays a host's shutdown by at most maxPoolerNotice.
+	poolerNotice    = 3 * time.Second
+	maxPoolerNotice = 10 * time.Second
 )
 
 // PoolerUnits is the part of the supervisor that runs the pooler.
@@ -51,7 +55,9 @@ type PoolerDirector struct {
 	// Changed is called when Status changes.
 	Changed func()
 
-	status atomic.Pointer[model.PoolerStatus]
+	status       atomic.Pointer[model.PoolerStatus]
+	hostStopping atomic.Bool
+	departing    atomic.Bool
 }
 
 // Status returns nil unless the node should have a pooler.
@@ -59,8 +65,23 @@ func (p *PoolerDirector) Status() *model.PoolerStatus {
 	if p == nil {
 		return nil
 	}
-	return p.status.Load()
+	status := p.status.Load()
+	if status != nil && p.hostIsStopping() {
+		status = new(*status)
+		status.Stopping = true
+	}
+	return status
 }
+
+// AnnounceShutdown takes the pooler out of the DNS name and the health check. It cannot report the
+// host's shutdown itself, because systemd stops it after the agent.
+func (p *PoolerDirector) AnnounceShutdown() {
+	if p != nil {
+		p.hostStopping.Store(true)
+	}
+}
+
+func (p *PoolerDirector) hostIsStopping() bool { return p != nil && p.hostStopping.Load() }
 
 // Run directs the pooler until ctx is done. The pooler keeps running.
 func (p *PoolerDirector) Run(ctx context.Context) {
@@ -82,6 +103,18 @@ func (p *PoolerDirector) Run(ctx context.Context) {
 		}
 		wait.ForChange(ctx, changed, delay)
 	}
+}
+
+// BeforeStep stops the pooler before the node departs, because its host may then be destroyed at
+// once. It waits for at most half of the step's deadline.
+func (p *PoolerDirector) BeforeStep(ctx context.Context, st model.Step) {
+	if p == nil || st.Op != model.OpDepart {
+		return
+	}
+	p.departing.Store(true)
+	ctx, cancel := context.WithTimeout(ctx, st.Deadline.Std()/2)
+	defer cancel()
+	_ = p.Stop(ctx) // the agent repeats this when it exits, and logs an error
 }
 
 // Stop stops the pooler once its transactions have ended, and deletes its files.
@@ -122,9 +155,16 @@ func (p *PoolerDirector) direct(ctx context.Context, client *pgbouncer.Client, s
 	d.Current, d.Role = current && s.Unmanaged == nil, database.Role(p.Database)
 	d.Listen, _, _ = net.SplitHostPort(cmp.Or(p.Database.Listen, p.Database.Address))
 	d.CertificateFile = dbca.ServerFile(p.Database.DataDir)
+	if names := s.DNSPolicy(); names.Pooler != "" {
+		d.Notice = model.Duration(min(poolerNotice+names.Lifetime(), maxPoolerNotice))
+	} else if p.Database.HealthListen != "" {
+		d.Notice = model.Duration(poolerNotice)
+	}
 	unsaved := client.Save(d) // a full disk must not keep a running pooler from the new primary
 	status, err := client.Send(ctx, d)
-	if err != nil {
+	if err != nil && p.departing.Load() {
+		return nil
+	} else if err != nil {
 		if err := cmp.Or(unsaved, p.start(ctx)); err != nil {
 			return failed("cannot start %s: %v; upgrade Ferryman's package on this host if it lacks that unit", p.Unit, err)
 		}

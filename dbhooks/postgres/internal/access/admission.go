@@ -127,6 +127,22 @@ func (m *Manager) admitPoolers(lines string) string {
 	return pgbouncer.AdmitPoolers(lines, sources)
 }
 
+// checkPoolers fails if lines would lock a pooler out of the server. If the present rules do so
+// already, the poolers report that, and it must not hold up other work.
+func (m *Manager) checkPoolers(ctx context.Context, lines string) error {
+	if !m.hasPoolers() || lines == m.data.AccessLines() {
+		return nil
+	}
+	var members []netip.Addr
+	for _, member := range m.Members() {
+		members = append(members, Resolve(ctx, member)...)
+	}
+	if pgbouncer.CheckLockout(m.data.AccessLines(), members) != nil {
+		return nil
+	}
+	return pgbouncer.CheckLockout(lines, members)
+}
+
 // inheritedRule returns the line with which an earlier release admitted who (the database and role
 // fields) from every address, if it is still in the members' block. Only an operator can remove it
 // safely: a standby cannot know from which addresses members and other users of the role will

@@ -182,6 +182,9 @@ func (m *Manager) CheckRules(ctx context.Context, parameters map[string]string) 
 	if why := m.tryRules(ctx, parameters[model.ParameterAccess]); why != "" {
 		return why
 	}
+	if err := m.checkPoolers(ctx, parameters[model.ParameterAccess]); err != nil {
+		return err.Error()
+	}
 	data, err := m.data.Path()
 	if err != nil {
 		return ""

@@ -19,7 +19,7 @@ func awaitsPoolers(r model.Report) (bool, error) {
 	for id, m := range r.State.Members {
 		v := r.View.Nodes[id]
 		pooler := v.Status.Pooler
-		isCurrent := pooler.Serves() && strings.HasSuffix(pooler.Address, ":"+strconv.Itoa(policy.Port))
+		isCurrent := pooler.Serves() && pooler.Problem == "" && strings.HasSuffix(pooler.Address, ":"+strconv.Itoa(policy.Port))
 		if m.Witness || !v.Reachable || m.Want == model.WantLeaving || policy.Enabled && isCurrent || !policy.Enabled && pooler == nil {
 			continue
 		}
