@@ -63,6 +63,8 @@ var (
 		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 	cloudHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=cloud deb",
 		wrappers: []string{"lab run 1"}, memory: "2G", typicalLoad: 0.7}
+	provisionedMajorHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=major deb",
+		wrappers: []string{"lab run 1"}, memory: "2G", typicalLoad: 1}
 	postgresSites = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 )
@@ -328,8 +330,13 @@ var table = []stage{
 	{name: "provisioned Redis fills its disks", covers: provisionCode + "ballast|disks", suite: hosts(1),
 		tests: "FullDisksOfRedis", needs: "apt=knot"},
 	{name: "provisioned versions", covers: provisionCode, suite: cloudHosts, tests: "ProvisionedVersions", needs: "apt=knot"},
+	{name: "pooler alone", covers: "pgbouncer", tests: "PauseInterruptsNoLogin", needs: "pgbouncer=trixie",
+		suite: suite{packages: "./internal/pgbouncer", setup: "root", wrappers: asNobody, typicalLoad: 0.25}},
+	{name: "pooler by quickstart", covers: "pooler|pgbouncer|quickstart", suite: majorHosts, tests: "PoolerQuickStart"},
+	{name: "provisioned pooler", covers: provisionCode + "pooler|pgbouncer", suite: provisionedMajorHosts, tests: "ProvisionedPooler",
+		needs: "apt=knot"},
 	{name: "provisioned extensions", covers: provisionCode + `packages|install `, tests: "ProvisionedExtensions", needs: "apt=knot",
-		suite: suite{packages: "./test/lab", tag: "lab", setup: "image=major deb", wrappers: []string{"lab run 1"}, memory: "2G", typicalLoad: 1}},
+		suite: provisionedMajorHosts},
 	{name: "provisioned Redis", covers: provisionCode, suite: hosts(1), tests: "ProvisionedRedis", needs: "apt=knot opentofu"},
 	// The scenarios together would not fit in a run.
 	{name: "provisioned NDB loses a host", covers: provisionCode, suite: ndbHosts(1), tests: "ProvisionedNDB",

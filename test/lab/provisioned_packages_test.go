@@ -81,7 +81,7 @@ func TestProvisionedExtensions(t *testing.T) {
 		scenario{"wrong names", func(t *testing.T) {
 			hosts, began := s.hosts(t), time.Now()
 			s.mustFail(t, "api", list("postgresql-15-pgvectr")+preload, "no package repository of this host offers postgresql-15-pgvectr")
-			s.mustFail(t, "api", list("pgbouncer"), "pgbouncer is not on the allowlist")
+			s.mustFail(t, "api", list("iputils-arping"), "iputils-arping is not on the allowlist")
 			s.mustFail(t, "api", list("postgresql-17-pgvector"), "list postgresql-15-pgvector instead")
 			if now := s.awaitReplaced(t); !slices.Equal(s.hosts(t), hosts) || slices.ContainsFunc(now.State.Steps, func(st model.Step) bool {
 				return st.Since.After(began) && (st.Op == model.OpStop || st.Op == model.OpFence)

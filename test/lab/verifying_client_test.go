@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -23,7 +24,13 @@ import (
 
 // parseLibpqURL drops the options that only libpq knows, which pgx would send to the server.
 func parseLibpqURL(url string) (*pgconn.Config, error) {
-	return pgconn.ParseConfig(regexp.MustCompile(`&keepalives_\w+=\d+`).ReplaceAllString(url, ""))
+	config, err := pgconn.ParseConfig(url)
+	if err == nil {
+		maps.DeleteFunc(config.RuntimeParams, func(name, _ string) bool {
+			return strings.HasPrefix(name, "keepalives_") || name == "tcp_user_timeout"
+		})
+	}
+	return config, err
 }
 
 // connectByName connects to PostgreSQL on hosts such as n1, although the clients have no DNS.
