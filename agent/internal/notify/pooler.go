@@ -30,6 +30,8 @@ const (
 	poolerPoll = time.Second
 	// drainPoll is short, because clients are waiting while the last transactions end.
 	drainPoll = 2 * time.Millisecond
+	// lastResume is how long an exiting agent waits for the end of a pause.
+	lastResume = 2 * time.Second
 	// poolerNotice is how long the leader and a load balancer take to learn that a pooler is
 	// stopping. With the DNS name's TTL, it delays a host's shutdown by at most maxPoolerNotice.
 	poolerNotice    = 3 * time.Second
@@ -90,6 +92,19 @@ func (p *PoolerDirector) Run(ctx context.Context) {
 	}
 	client := pgbouncer.NewClient(p.Dir)
 	defer client.Close()
+	p.directWhile(ctx, client, func() bool { return true })
+	if p.Status() == nil {
+		return
+	}
+	// The primary's agent exits right after its switchover. Left paused, the pooler would take
+	// seconds to resume by itself, and its host may be down by then.
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastResume)
+	defer cancel()
+	p.directWhile(last, client, func() bool { return p.Status().Serves() && p.Status().Paused })
+}
+
+// directWhile sends at least one directive, and more until ctx is done or goesOn returns false.
+func (p *PoolerDirector) directWhile(ctx context.Context, client *pgbouncer.Client, goesOn func() bool) {
 	for ctx.Err() == nil {
 		changed, delay := p.Group.Store.Changed(), wait.Tick(poolerPoll)
 		if s := p.Group.State(); p.CaughtUp() {
@@ -100,6 +115,9 @@ func (p *PoolerDirector) Run(ctx context.Context) {
 			if !reflect.DeepEqual(p.status.Swap(status), status) {
 				p.Changed()
 			}
+		}
+		if !goesOn() {
+			return
 		}
 		wait.ForChange(ctx, changed, delay)
 	}
