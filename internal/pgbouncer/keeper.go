@@ -186,10 +186,11 @@ func (k *keeper) beginPause(ctx context.Context) error {
 	return k.process.cmd.Process.Signal(syscall.SIGUSR1) // the command PAUSE would block the console
 }
 
-// awaitLogins reports whether the logins to the server have ended within loginTime. PgBouncer counts
-// one that a pause or a reload interrupts as failed, and then disconnects each client that sends a
-// query before another has succeeded. A growing pool begins a login as soon as the last has ended, so
-// the pools are kept from growing until reconcile restores their size. Their connections stay in use.
+// awaitLogins reports whether the logins to the server have ended within loginTime. PgBouncer
+// counts one that a pause or a reload interrupts as failed, and then disconnects each client that
+// sends a query before another has succeeded. A growing pool begins a login as soon as the last has
+// ended, so the pools are kept from growing until reconcile restores their size. Their connections
+// stay in use.
 func (k *keeper) awaitLogins(ctx context.Context) (ended bool, err error) {
 	k.narrowed = true
 	if _, err := k.process.run(ctx, k.dir, "SET default_pool_size = 1"); err != nil {

@@ -69,7 +69,7 @@ func (l login) matches(r rule) bool {
 	return has(r.roles, l.role) && (has(r.databases, l.database) || l.database == l.role && has(r.databases, "sameuser"))
 }
 
-// isAdmittedBy reports whether a pooler admits l by r, unless one earlier rule takes all its clients.
+// isAdmittedBy reports whether a pooler admits l by r, unless an earlier rule hides r.
 func (l login) isAdmittedBy(r rule, earlier []rule) bool {
 	return r.method != "reject" && !r.isLocal() && !slices.ContainsFunc(earlier, func(e rule) bool {
 		wide, _ := netip.ParsePrefix(e.address)

@@ -22,7 +22,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestProvisionedPooler replaces all hosts, and reboots one, under clients of the poolers' DNS name.
+// TestProvisionedPooler replaces all hosts, and reboots one, under clients of dns.pooler.
 func TestProvisionedPooler(t *testing.T) {
 	s := newProvisionedCluster(t, "orders")
 	s.setUpServer(t, "/usr/local/bin/provisioner")
