@@ -32,19 +32,28 @@ func (n *node) dnsProblem() string {
 // reportWhetherDatabasesStay lets the leader tell a stop of the agent from a shutdown of its host.
 // Only the latter is worth a switchover that clients cannot follow, and stops the pooler.
 func (n *node) reportWhetherDatabasesStay() {
-	if n.host == nil || len(n.group.State().DNSPolicy().Names()) == 0 && n.pooler.Status() == nil {
+	named := len(n.group.State().DNSPolicy().Names()) > 0
+	if !named && n.pooler.Status() == nil {
 		return
 	}
-	if bus, ok := n.host.units.(*systemd.Bus); ok {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		if bus.HostStaysUp(ctx) {
-			n.databasesStay.Store(len(n.group.State().DNSPolicy().Names()) > 0)
-		} else {
+	if stays, known := n.hostStaysUp(); known {
+		if n.databasesStay.Store(stays && named); !stays {
 			n.pooler.AnnounceShutdown()
 		}
 		n.board.Refresh()
 	}
+}
+
+// hostStaysUp reports whether systemd is sure that the host is not shutting down. known is false if
+// systemd does not run the databases.
+func (n *node) hostStaysUp() (stays, known bool) {
+	if n.host == nil {
+		return false, false
+	}
+	bus, ok := n.host.units.(*systemd.Bus)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	return ok && bus.HostStaysUp(ctx), ok
 }
 
 // RemoveDNSNames deletes the names of the stopped cluster that r describes, and returns them.

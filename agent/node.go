@@ -92,6 +92,7 @@ type node struct {
 	controlListener   net.Listener // nil without control_socket
 
 	databasesStay atomic.Bool // as in model.NodeStatus
+	writesSeen    writesSeen
 
 	caughtUp    atomic.Bool   // the state is as new as it was before the agent started
 	wakeLoop    chan struct{} // Raft's status may have changed
@@ -154,6 +155,9 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 	}
 	if err != nil {
 		return nil, err
+	}
+	if known.LeaseTTL == 0 && known.Format == 0 {
+		known.LeaseTTL = n.expectedShortLease(ctx)
 	}
 	if err := n.openRaft(ctx, known); err != nil {
 		return nil, err
@@ -301,6 +305,28 @@ func (n *node) seeds(hosts reconcile.Hosts) membership.Seeds {
 }
 
 func (n *node) clusterID() string { return n.identity.Self().Cluster }
+
+// expectedShortLease returns the leaseTTL in the source's desired state if Raft's default timings
+// are too slow for it, and otherwise zero. A new node must know that before it opens Raft, which
+// cannot be made as fast later.
+func (n *node) expectedShortLease(ctx context.Context) model.Duration {
+	src, _, err := desired.Open(n.cfg.Source, n.apiServer())
+	if err != nil || src == nil || n.deps.Source != nil {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	raw, _, err := src.Fetch(ctx, "")
+	if err != nil {
+		return 0 // Raft.Slow reports any consequence
+	}
+	accepted, err := n.trust.Parse(raw)
+	ttl := membership.LeaseTTL(model.State{Accepted: &accepted})
+	if defaults := cluster.NewConfig(); err != nil || defaults.Pace(ttl.Std()).Heartbeat >= defaults.Lease {
+		return 0
+	}
+	return ttl
+}
 
 // openRaft opens the peer port, Raft's stores and Raft itself.
 func (n *node) openRaft(ctx context.Context, known membership.Contacts) (err error) {

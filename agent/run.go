@@ -77,7 +77,7 @@ func (n *node) run(ctx context.Context) error {
 		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.pooler.Run, n.heartbeat.Run, n.watchNames, n.watchHost,
 		func(ctx context.Context) { n.removal.Run(ctx, n.joiner, contacts, n.remote.API) },
 		func(ctx context.Context) { n.keepEscrow(ctx, false) }, func(ctx context.Context) { n.keepEscrow(ctx, true) },
-		n.secrets.Run, n.sponsorHosts, n.remote.Run, n.remote.ReportLeaderless, n.exitBesideOldAgents)
+		n.secrets.Run, n.sponsorHosts, n.remote.Run, n.remote.ReportLeaderless, n.exitBesideOldAgents, n.recordWritesSeen)
 	stopLeading := startAll(n.lead)
 	if n.deps.Ready != nil {
 		n.deps.Ready()
@@ -126,6 +126,9 @@ func (n *node) run(ctx context.Context) error {
 	}
 	stopWorkers()
 	marker.Close()
+	if reason.stop {
+		n.forgetWritesSeen()
+	}
 	if departed {
 		if err := n.pooler.Stop(context.WithoutCancel(ctx)); err != nil {
 			n.log.Warn("cannot stop the pooler", "error", err)

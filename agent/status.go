@@ -43,7 +43,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	addProblem(n.names.Problem())
 	s := n.group.State()
 	st.Paused = n.pauseInEffect(s)
-	st.DatabasesStay = n.databasesStay.Load()
+	st.DatabasesStay, st.WritesSeen = n.databasesStay.Load(), n.lastSawWrites(st.Services)
 	st.Services = markSpares(n.diskProbe.AddTo(st.Services), s.Topology, n.self.ID)
 	// Hide the problem during Raft log replay, which passes through outdated desired states.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {

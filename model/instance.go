@@ -408,6 +408,9 @@ type NodeStatus struct {
 	// LeaseLapsed reports that the node's lease has expired recently, even if it has been regained.
 	// The leader cannot tell, because its grants may arrive late or not at all.
 	LeaseLapsed bool `json:"leaseLapsed,omitempty"`
+	// WritesSeen is when the node last had a sign that clients could write, possibly before a
+	// reboot. It is zero while the node has such a sign, and if the time is not known.
+	WritesSeen time.Time `json:"writesSeen,omitzero"`
 	// Paused reports that `ferryman pause` is in effect on this node.
 	Paused bool `json:"paused,omitempty"`
 	// DatabasesStay reports that the agent is stopping, and is sure that its host is not.

@@ -147,6 +147,8 @@ type State struct {
 	Major *MajorUpgrade `json:"major,omitempty"`
 	// Outage is the beginning of the current period in which writes are unavailable or unknown.
 	Outage *Writes `json:"outage,omitempty"`
+	// Outages are the most recent finished ones, oldest first. They require FormatOutages.
+	Outages []Outage `json:"outages,omitempty"`
 	// Tokens are the unused join tokens, by ID.
 	Tokens map[string]Token `json:"tokens,omitempty"`
 	// Admitted are the keys with which nodes may join, and Outcasts the revoked nodes.

@@ -364,6 +364,7 @@ func (t *term) round() {
 	}
 	cmd, d := Batch(s, t.view, t.outcomes(s), now)
 	cmd.Writes = t.outage.change(s, t.view, now)
+	cmd.Outages = t.outage.finished(s, now)
 	cmd.Reachability, cmd.Crashes = reachabilityChanges(s, t.view, now), unrecordedCrashes(s, t.view)
 	d.Waits = append(d.Waits, t.externalWaits(s)...)
 	d.Waits = append(d.Waits, dnsWaits(s, t.view, now)...)

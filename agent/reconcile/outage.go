@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"ferryman/agent/plan/assess"
@@ -18,6 +19,12 @@ type outageTracker struct {
 	last model.Writes
 	// sawWrites reports that this leader saw writes work, and so saw any later outage begin.
 	sawWrites bool
+	// forming reports that the cluster has not had its first writes, so that it has no downtime.
+	forming bool
+	// periods are the current outage and the finished ones that are not committed yet. They are
+	// valid once counting is set.
+	periods  []model.Outage
+	counting bool
 }
 
 // observe returns the availability of writes, with the time at which an outage began.
@@ -36,8 +43,72 @@ func (o *outageTracker) observe(s model.State, v model.View, now time.Time) mode
 	default:
 		w.OrEarlier = !o.sawWrites
 	}
+	o.forming = w.Status != model.WritesAvailable && (o.forming || isForming(s, v))
+	// A switchover's steps have more exact times.
+	if w.Status == model.WritesUnavailable && w.OrEarlier && !o.sawWrites && !o.forming && s.Switchover == nil {
+		if at := writesLastSeen(s, v); !at.IsZero() && at.Before(w.Since) {
+			w.Since, w.OrEarlier = at, false
+		}
+	}
 	o.last = w
 	return w
+}
+
+// isForming reports whether the cluster is not meant to accept writes yet.
+func isForming(s model.State, v model.View) bool {
+	for _, n := range v.Nodes {
+		for _, svc := range n.Status.Services {
+			if svc.Traits.Primaries == 1 && s.Primary.Epoch == 0 {
+				return true
+			}
+		}
+	}
+	_, deployed := s.Complete[model.PartDatabase]
+	return !deployed || s.Standby != nil || s.Topology != nil && !s.Topology.Created
+}
+
+// writesLastSeen returns when the nodes last saw writes work, or zero if they cannot tell. A node
+// that has not reported may have served for longer, unless it needs a lease to do so.
+func writesLastSeen(s model.State, v model.View) (latest time.Time) {
+	if primary := v.Nodes[s.Primary.Node]; primary.Reachable {
+		return primary.Status.WritesSeen
+	}
+	for id := range s.Members {
+		n := v.Nodes[id]
+		writable := slices.ContainsFunc(n.Status.Services, func(svc model.ServiceStatus) bool { return svc.LastKnown().Writable })
+		if !n.Reachable && !s.Primary.Lease.IsEnforced() || n.Reachable && writable {
+			return time.Time{}
+		}
+		if n.Status.WritesSeen.After(latest) {
+			latest = n.Status.WritesSeen
+		}
+	}
+	return latest
+}
+
+// finished returns the outages that have ended and are not in s yet. Call it after change. It omits
+// brief periods of unknown availability, such as a restart of the primary's agent.
+func (o *outageTracker) finished(s model.State, now time.Time) (ended []model.Outage) {
+	if s.Format < model.FormatOutages || o.forming {
+		o.periods = nil
+		return nil
+	}
+	record := func(w model.Writes) {
+		w.Reason = model.LastLines(w.Reason, 300)
+		o.periods = assess.RecordWrites(o.periods, w, now)
+	}
+	until := s.OutagesUntil()
+	// State.Outage outlasts a period of unavailability that was followed by an unknown status.
+	if w := s.Outage; !o.counting && w != nil && (!until.After(w.Since) || s.Outages[len(s.Outages)-1].Status != w.Status) {
+		record(*w)
+	}
+	o.counting = true
+	record(o.last)
+	o.periods = slices.DeleteFunc(o.periods, func(p model.Outage) bool {
+		brief := p.Status == model.WritesUnknown && p.To.Sub(p.From) < recordOutageAfter
+		return !p.To.IsZero() && (brief || !p.To.After(until) || !p.To.After(p.From))
+	})
+	return slices.DeleteFunc(slices.Clone(o.periods), func(p model.Outage) bool { return p.To.IsZero() })
 }
 
 // change returns the availability of writes if it should be committed now, or nil.
@@ -48,7 +119,9 @@ func (o *outageTracker) change(s model.State, v model.View, now time.Time) *mode
 	}
 	_, deployed := s.Complete[model.PartDatabase]
 	switch {
-	case !deployed || s.Standby != nil || w.Status == recorded:
+	case !deployed || s.Standby != nil:
+		return nil
+	case w.Status == recorded && (s.Outage == nil || !s.Outage.OrEarlier || w.OrEarlier):
 		return nil
 	case w.Status == model.WritesUnknown && recorded == model.WritesUnavailable:
 		return nil // an unknown status does not end the outage

@@ -55,7 +55,7 @@ func reportChanged(old model.Report, s model.State, v model.View, d model.Decisi
 // availability of writes, or a rejection that begins or ends.
 func urgent(old, r model.Report) bool {
 	return old.State.LastEvent != r.State.LastEvent || old.Writes.Status != r.Writes.Status ||
-		(old.State.Refused == nil) != (r.State.Refused == nil)
+		!old.State.OutagesUntil().Equal(r.State.OutagesUntil()) || (old.State.Refused == nil) != (r.State.Refused == nil)
 }
 
 // reportSoon is the least time between two reports.

@@ -37,6 +37,11 @@ func applyCommand(tx *txn.Tx, c Command) error {
 			return err
 		}
 	}
+	for _, o := range c.Outages {
+		if err := recordOutage(tx, o); err != nil {
+			return err
+		}
+	}
 	if c.Written != nil {
 		tx.State.Written = *c.Written
 	}

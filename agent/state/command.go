@@ -40,6 +40,8 @@ type Command struct {
 	Reachability []Reachability `json:"reachability,omitempty"`
 	// Crashes requires FormatHosts.
 	Crashes []Crash `json:"crashes,omitempty"`
+	// Outages have finished, and are oldest first. They require FormatOutages.
+	Outages []model.Outage `json:"outages,omitempty"`
 }
 
 // Bootstrap creates the cluster with its first member, in that member's Format.
@@ -53,7 +55,7 @@ type Bootstrap struct {
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Transitions) == 0 && len(c.Steps) == 0 &&
 		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil &&
-		c.Head == nil && len(c.Reachability) == 0 && len(c.Crashes) == 0
+		c.Head == nil && len(c.Reachability) == 0 && len(c.Crashes) == 0 && len(c.Outages) == 0
 }
 
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of

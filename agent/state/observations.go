@@ -37,6 +37,21 @@ func recordWrites(tx *txn.Tx, w model.Writes) error {
 	return nil
 }
 
+// recordOutage stores the part of a finished outage that follows those already stored.
+func recordOutage(tx *txn.Tx, o model.Outage) error {
+	if tx.State.Format < model.FormatOutages {
+		return txn.Refuse("write downtime cannot be recorded until all agents are upgraded (the cluster "+
+			"state must have format %d)", model.FormatOutages)
+	}
+	if until := tx.State.OutagesUntil(); o.From.Before(until) {
+		o.From = until
+	}
+	if o.To.After(o.From) {
+		tx.State.Outages = append(txn.Newest(tx.State.Outages, model.KeepOutages-1), o)
+	}
+	return nil
+}
+
 // Reachability is the leader's finding that a node has stopped responding, or responds again.
 type Reachability struct {
 	Node      model.NodeID `json:"node"`

@@ -53,8 +53,10 @@ func (b *Board) refresh(changed bool) (model.NodeStatus, <-chan struct{}) {
 	return next, b.changed
 }
 
-// significant returns s without the fields whose changes the runner or Announce signals.
+// significant returns s without the fields whose changes the runner or Announce signals, or
+// that can wait for the next poll.
 func significant(s model.NodeStatus) model.NodeStatus {
+	s.WritesSeen = time.Time{}
 	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
 	s.Seq, s.Applied, s.Backup = 0, 0, nil
 	return s
