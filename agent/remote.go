@@ -30,7 +30,7 @@ func (n *node) openRemote() (err error) {
 		Node: n.cfg.Node.Name, Witness: n.cfg.Node.Witness, Methods: rpc.TunnelMethods(controlAPI{n}),
 		State: n.group.State, Request: controlAPI{n}.Request, Log: n.log,
 		HasLeader: func() bool { return n.group.Raft.Status().LeaderID != "" },
-		Status:    func() model.NodeStatus { return model.NodeStatus{Services: n.runner.Status().Services} },
+		Status:    func() model.NodeStatus { return model.NodeStatus{ID: n.self.ID, Services: n.runner.Status().Services} },
 	}
 	n.remote.Methods[MethodSurvey] = rpc.TunnelMethod{Serve: n.surveyForRecovery}
 	n.remote.Methods[MethodRecover] = rpc.TunnelMethod{Serve: n.acceptRecovery}

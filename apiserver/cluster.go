@@ -2,11 +2,11 @@ package apiserver
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
-	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -60,6 +60,13 @@ type received struct {
 	outages   []fleet.Outage
 	reachable map[string]bool // of each member, by name
 
+	// polls reports that the leader lists its hosts regularly, and accounts that the cluster
+	// records its own downtime.
+	polls, accounts bool
+	// gap is the beginning of a period without reports that is not in outages yet, because a new
+	// leader is still collecting the nodes' status.
+	gap time.Time
+
 	id                    string // of the cluster
 	term                  uint64
 	firstEvent, lastEvent uint64
@@ -92,6 +99,7 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 	}
 	last.served = last.served ||
 		slices.ContainsFunc(last.outages, func(o fleet.Outage) bool { return o.Code != fleet.CodeStale })
+	c.contact.unconfirmed, c.contact.heard = last.polls, time.Now()
 	c.last.Store(last)
 	return c
 }
@@ -130,6 +138,7 @@ func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, t
 	next.served = next.summary.Writes.Status == model.WritesAvailable || r.State.Primary.Epoch > 1 ||
 		r.State.Failover != nil
 	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
+	next.polls, next.accounts = r.View.Hosts.Known, r.State.Format >= model.FormatOutages
 	next.reachable = map[string]bool{}
 	for id, m := range r.State.Members {
 		next.reachable[m.Name] = next.reachable[m.Name] || r.View.Nodes[id].Reachable
@@ -162,8 +171,12 @@ func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge err
 	next.outages = old.outages
 	if next.readable {
 		c.checkIdentity(old, next, now)
-		if !previous.IsZero() && now.Sub(previous) > c.registry.staleAfter {
-			next.outages = fleet.RecordGap(next.outages, previous, now)
+		switch gap := cmp.Or(old.gap, c.unreportedSince(old, now)); {
+		case gap.IsZero():
+		case fleet.IsObserving(r) && next.id == old.id:
+			next.gap, next.accounts = gap, old.accounts
+		case next.id != old.id || !old.accounts || !fleet.AccountsFor(r, gap):
+			next.outages = fleet.RecordGap(next.outages, gap, now)
 		}
 		if next.served = next.served || old.served && next.id == old.id; next.served {
 			next.outages = fleet.RecordReport(next.outages, r)
@@ -265,7 +278,7 @@ func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 	s.Name, s.Revision, s.Desired = c.name, c.revision.Load(), c.document.describe()
 	staleAfter := c.registry.staleAfter
 	problems, leaderLost := c.withoutLeader(last, now)
-	if leaderLost || c.silent(now) {
+	if !leaderLost.IsZero() || c.silent(now) {
 		staleAfter = 0
 	}
 	s = s.Judge(now, staleAfter, append(problems, *c.notes.Load()...)...)
@@ -320,82 +333,4 @@ func unpack(packed []byte) []byte {
 		return nil
 	}
 	return raw
-}
-
-const (
-	// minSilence allows for a leader election. A leader lists its hosts every 2 seconds.
-	minSilence = 15 * time.Second
-	// regularPolls is how many host list requests show that the cluster polls regularly.
-	regularPolls = 3
-	// logRejectedEvery limits the log messages about one cluster's rejected requests.
-	logRejectedEvery = time.Minute
-)
-
-// contact tracks a cluster's requests. A leader polls often, so a gap in its requests reveals its
-// loss sooner than a gap in the reports, which an idle cluster sends only every 30 seconds.
-type contact struct {
-	mu               sync.Mutex
-	polls, open      int // host listings: all, and those in progress
-	heard            time.Time
-	rejected, logged time.Time
-	leaderless       map[string]leaderless // by node
-}
-
-// silentAfter returns how long a leader may make no request before its report is stale.
-func (g *registry) silentAfter() time.Duration { return max(minSilence, g.staleAfter/5) }
-
-// silentAt returns when the cluster will count as silent if it sends no further request. It returns
-// zero if a request is in progress or the cluster does not poll regularly.
-func (c *cluster) silentAt() time.Time {
-	c.contact.mu.Lock()
-	defer c.contact.mu.Unlock()
-	if c.contact.polls < regularPolls || c.contact.open > 0 {
-		return time.Time{}
-	}
-	return c.contact.heard.Add(c.registry.silentAfter())
-}
-
-func (c *cluster) silent(now time.Time) bool {
-	at := c.silentAt()
-	return !at.IsZero() && now.After(at)
-}
-
-// hear records a request. listings is 1 when a host list request starts, and -1 when it finishes.
-func (c *cluster) hear(now time.Time, listings int) {
-	c.contact.mu.Lock()
-	defer c.contact.mu.Unlock()
-	c.contact.heard = now
-	c.contact.open += listings
-	c.contact.polls += max(0, listings)
-}
-
-// asHeartbeat counts a handler's requests as signs of a live leader. Once a cluster is silent, only
-// a report counts, because agents that have no leader also request the host list.
-func asHeartbeat(handle clusterHandler) clusterHandler {
-	return func(w http.ResponseWriter, r *http.Request, c *cluster) {
-		if now := time.Now(); !c.silent(now) {
-			c.hear(now, 1)
-			defer func() { c.hear(time.Now(), -1) }()
-		}
-		handle(w, r, c)
-	}
-}
-
-func (c *cluster) reject(r *http.Request, now time.Time) {
-	c.contact.mu.Lock()
-	due := now.Sub(c.contact.logged) >= logRejectedEvery
-	if c.contact.rejected = now; due {
-		c.contact.logged = now
-	}
-	c.contact.mu.Unlock()
-	if due {
-		c.log.Warn("rejected a request with a missing or wrong token", "client", r.RemoteAddr)
-		c.touch()
-	}
-}
-
-func (c *cluster) beingRejected(now time.Time) bool {
-	c.contact.mu.Lock()
-	defer c.contact.mu.Unlock()
-	return now.Sub(c.contact.rejected) < c.registry.silentAfter()
 }

@@ -34,7 +34,7 @@ func postLeaderless(w http.ResponseWriter, r *http.Request, c *cluster) {
 	if _, member := last.reachable[report.Node]; member && report.Cluster == last.id {
 		c.contact.mu.Lock()
 		maps.DeleteFunc(c.contact.leaderless, func(_ string, l leaderless) bool { return now.Sub(l.heard) > leaderlessFor })
-		c.contact.leaderless[report.Node] = leaderless{heard: now, databases: cut(report.Databases, 200),
+		c.contact.leaderless[report.Node] = leaderless{heard: now, databases: cut(report.Databases, 400),
 			since: now.Add(-time.Duration(min(max(report.Seconds, 0), 1e9) * float64(time.Second)))}
 		c.contact.mu.Unlock()
 		c.touch()
@@ -42,9 +42,9 @@ func postLeaderless(w http.ResponseWriter, r *http.Request, c *cluster) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// withoutLeader describes the members that report having no leader. lost is set if the last report
-// takes one of them for reachable, and no leader has corrected that since.
-func (c *cluster) withoutLeader(last *received, now time.Time) (problems []fleet.Problem, lost bool) {
+// withoutLeader describes the members that report having no leader. lost is when one of them lost
+// it, if the last report takes that member for reachable and no leader has corrected that since.
+func (c *cluster) withoutLeader(last *received, now time.Time) (problems []fleet.Problem, lost time.Time) {
 	c.contact.mu.Lock()
 	defer c.contact.mu.Unlock()
 	for _, node := range slices.Sorted(maps.Keys(c.contact.leaderless)) {
@@ -52,15 +52,19 @@ func (c *cluster) withoutLeader(last *received, now time.Time) (problems []fleet
 		if now.Sub(l.heard) > leaderlessFor || last.summary.Reported.After(l.heard) && last.reachable[node] {
 			continue
 		}
-		lost = lost || last.reachable[node] && last.summary.Reported.Before(l.since.Add(reportDelay))
+		if last.reachable[node] && last.summary.Reported.Before(l.since.Add(reportDelay)) && l.since.After(lost) {
+			lost = l.since
+		}
 		problems = append(problems, fleet.Problem{Health: fleet.HealthWarning, Code: "no-leader", Node: node,
 			Command: "ferryman status",
 			Text:    fmt.Sprintf("%s has had no Raft leader for %s; %s", node, l.heard.Sub(l.since).Round(time.Second), l.databases)})
 	}
-	if lost {
-		problems = append(problems, fleet.Problem{Health: fleet.HealthWarning, Code: "no-quorum",
-			Text: "start or reconnect the other hosts; if most are lost permanently, run " +
-				"`ferryman recover`, which keeps the writes that the backups lack"})
+	if !lost.IsZero() {
+		advice := "start or reconnect the other hosts; if most are lost permanently, run `ferryman recover`"
+		if b := last.summary.Backup; b != nil && !b.Last.IsZero() {
+			advice += ", which keeps the writes that the backups lack"
+		}
+		problems = append(problems, fleet.Problem{Health: fleet.HealthWarning, Code: "no-quorum", Text: advice})
 	}
 	return problems, lost
 }

@@ -86,7 +86,7 @@ func operations() map[string]operation {
 		"POST " + fleet.PathSession: {summary: "Exchange the viewer token for a session cookie", request: fleet.SignIn{},
 			statuses: map[int]string{204: "The cookie is set for 12 hours.", 400: "Invalid body.",
 				401: "Wrong token.", statusTooLarge: "The body exceeds 8 KiB.", 415: "The body is not JSON."}},
-		"DELETE " + fleet.PathSession: {summary: "Sign out", statuses: map[int]string{204: "The cookie is removed."}},
+		"DELETE " + fleet.PathSession: {summary: "Sign out", statuses: map[int]string{204: "The session is ended, and its cookie removed."}},
 		"GET /metrics": {summary: "Get Prometheus metrics", security: viewer, response: "text/plain",
 			statuses: map[int]string{200: "The metrics."}},
 		"GET /artefacts/{path...}": {summary: "Download a release file, if artefacts is set",

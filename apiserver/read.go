@@ -113,6 +113,7 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 	tick := time.NewTicker(fleet.TickEvery)
 	defer tick.Stop()
 	feed := feed{registry: s.registry}
+	signedOut := s.viewers.sessions.nextEnd()
 	for batch := []byte("retry: 1000\n\n"); ; {
 		changed := s.registry.Changed()
 		if batch = feed.appendChanges(batch); len(batch) > 0 {
@@ -127,6 +128,10 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 		}
 		select {
 		case <-changed:
+		case <-signedOut:
+			if signedOut = s.viewers.sessions.nextEnd(); !s.viewers.admit(r) {
+				return
+			}
 		case now := <-tick.C:
 			if !s.viewers.admit(r) { // the session has expired, or the token was replaced
 				return

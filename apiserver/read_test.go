@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
 	"ferryman/model"
 )
@@ -111,9 +112,11 @@ func TestReportsEventsAndHistorySurviveARestart(t *testing.T) {
 			len(o) != 1 || o[0].To.Sub(o[0].From) != 7*time.Second {
 			t.Fatalf("the history is %+v", before)
 		}
-		cookie := s.signIn(viewerToken)
+		cookie, signedOut := s.signIn(viewerToken), s.signIn(viewerToken)
+		s.expect(204, "DELETE "+fleet.PathSession, "", "", "Cookie", signedOut)
 
 		s.start(config)
+		s.expect(401, "GET "+fleet.PathClusters, "", "", "Cookie", signedOut)
 		if got := s.expect(200, "GET /clusters/orders/status", "orders-secret", ""); got != s.encode(last) {
 			t.Errorf("the report is %s", got)
 		}
@@ -137,6 +140,73 @@ func TestReportsEventsAndHistorySurviveARestart(t *testing.T) {
 			t.Error("a retired cluster's report is kept for ever")
 		}
 	})
+}
+
+func TestStoredReportIsStaleUntilItsLeaderIsHeard(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, r := newSite(t, "orders"), healthy()
+		config := s.fleetConfig()
+		config.Store, r.View.Hosts.Known = s.path("fleet.db"), true
+		s.start(config)
+		s.report("orders", r)
+		check := func(when string, stale, mayAccept bool) {
+			t.Helper()
+			got := view[fleet.Cluster](s, "/orders").Summary.Health
+			if got == fleet.HealthStale != stale || s.registry.get("orders").mayAcceptWrites(time.Now()) != mayAccept {
+				t.Errorf("%s: the health is %s; want stale %t, may accept writes %t", when, got, stale, mayAccept)
+			}
+		}
+		poll := func() { s.do("GET /clusters/orders"+source.PathCurrentHosts, "orders-secret", "") }
+		time.Sleep(time.Second)
+		s.start(config)
+		check("after a restart", true, true)
+		poll()
+		check("after a poll", false, true)
+		time.Sleep(s.registry.silentAfter() + time.Second)
+		check("without further polls", true, false)
+		s.start(config)
+		time.Sleep(reportDue)
+		poll()
+		check("after a poll when a report is due", true, false)
+		s.report("orders", r)
+		check("after a report", false, true)
+	})
+}
+
+func TestTimeWithoutReportsIsUnknownUnlessTheClusterAccountsForIt(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		format    uint32
+		orEarlier bool
+		want      string
+	}{
+		{model.OldestFormat, false, "unknown 3m0s"},
+		{model.FormatOutages, false, "unavailable 1m0s"},
+		{model.FormatOutages, true, "unknown 2m0s, unavailable 1m0s"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, r := newSite(t, "orders"), healthy()
+			r.State.Format = tt.format
+			s.report("orders", r)
+			time.Sleep(3 * time.Minute)
+			r.Time = time.Now()
+			observing := r
+			observing.Writes, observing.Decision.Waits = model.Writes{Status: model.WritesUnknown}, []model.Wait{{Code: "observing"}}
+			s.report("orders", observing)
+			if tt.format >= model.FormatOutages {
+				r.State.Outages = []model.Outage{{From: r.Time.Add(-time.Minute), To: r.Time, Status: model.WritesUnavailable, OrEarlier: tt.orEarlier}}
+			}
+			s.report("orders", r)
+			var got []string
+			for _, o := range view[fleet.History](s, "/orders/history").Outages {
+				got = append(got, fmt.Sprint(o.Status, " ", o.To.Sub(o.From)))
+			}
+			if strings.Join(got, ", ") != tt.want {
+				t.Errorf("%+v: got %q", tt, got)
+			}
+		})
+	}
 }
 
 func TestStoredEventsAreBounded(t *testing.T) {

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -247,8 +248,8 @@ func (g *registry) History(name string, span time.Duration) (fleet.History, bool
 	samples, err := g.store.Samples(c.key, now.Add(-min(span, fleet.SampleRetention)-fleet.SampleEvery))
 	g.readFailed(err)
 	outages := last.outages
-	if at := last.summary.Reported; !at.IsZero() && now.Sub(at) > g.staleAfter {
-		outages = fleet.RecordGap(outages, at, time.Time{})
+	if gap := cmp.Or(last.gap, c.unreportedSince(last, now)); !gap.IsZero() {
+		outages = fleet.RecordGap(outages, gap, time.Time{})
 	}
 	return fleet.NewHistory(now, span, samples, outages), true
 }

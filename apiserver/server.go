@@ -112,6 +112,7 @@ func New(config Config) (*Server, error) {
 	}
 	s.registry = newRegistry(config)
 	s.viewers.secret, s.metrics = s.registry.store.Secret(), newMetrics(s.registry)
+	s.viewers.sessions = loadSessions(s.registry.store)
 	if config.Fleet.Dir != "" {
 		s.directory, s.setups = newDirectory(config, s.registry), &setups{config: config, registry: s.registry}
 		s.directory.attach = s.setups.attach

@@ -333,7 +333,7 @@ func checkExisting(c *cluster, old, next setup, replaces string, restores bool) 
 	r, reported := old.report(c)
 	switch h := c.hosts.Load(); {
 	case reported && restores && replaces == r.State.Cluster:
-		if c.summary(c.last.Load(), time.Now()).Writes.Status == model.WritesAvailable {
+		if c.mayAcceptWrites(time.Now()) {
 			return false, fmt.Errorf("%w: cluster %s still reports that it accepts writes; stop it, and wait until "+
 				"`ferryman clusters` shows that", model.ErrConflict, replaces)
 		}

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"crypto/hmac"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -10,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -32,16 +32,14 @@ type Viewer struct {
 	ProxyAddresses string
 }
 
-// sessionLength is how long a browser stays signed in.
-const sessionLength = 12 * time.Hour
-
 // viewers authenticates the readers of all clusters.
 type viewers struct {
 	open       bool
 	tokenFiles []string
 	header     string
 	proxies    []netip.Prefix
-	secret     []byte // signs session cookies
+	secret     []byte // for the cookie's name and the sessions' IDs
+	sessions   *sessions
 }
 
 func newViewers(config Config) (viewers, error) {
@@ -83,7 +81,7 @@ func (v *viewers) session(r *http.Request) fleet.Session {
 		return fleet.Session{SignedIn: true, Method: fleet.MethodProxy, User: cut(user, 200)}
 	}
 	for _, token := range v.tokens() {
-		if equal(bearer(r), token) || v.hasCookie(r, token) {
+		if equal(bearer(r), token) || v.sessions.has(v.sessionID(v.cookie(r), token)) {
 			return fleet.Session{SignedIn: true, Method: fleet.MethodToken}
 		}
 	}
@@ -114,19 +112,18 @@ func (v *viewers) sign(message string) string {
 // cookieName differs between servers, because browsers share cookies among the ports of a host.
 func (v *viewers) cookieName() string { return "ferryman-" + v.sign("name")[:8] }
 
-// cookieValue signs the token and the expiry, so replacing the token invalidates its sessions.
-func (v *viewers) cookieValue(token string, expires int64) string {
-	return fmt.Sprintf("%d.%s", expires, v.sign(fmt.Sprintf("session %d %s", expires, token)))
+// sessionID depends on the token, so that replacing the token ends its sessions. The cookie cannot
+// be derived from it.
+func (v *viewers) sessionID(cookie, token string) string {
+	return v.sign("session " + token + "\n" + cookie)
 }
 
-func (v *viewers) hasCookie(r *http.Request, token string) bool {
-	cookie, err := r.Cookie(v.cookieName())
-	if err != nil {
-		return false
+// cookie returns the value of the request's session cookie, or "".
+func (v *viewers) cookie(r *http.Request) string {
+	if c, err := r.Cookie(v.cookieName()); err == nil {
+		return c.Value
 	}
-	digits, _, _ := strings.Cut(cookie.Value, ".")
-	expires, err := strconv.ParseInt(digits, 10, 64)
-	return err == nil && time.Now().Unix() < expires && equal(cookie.Value, v.cookieValue(token, expires))
+	return ""
 }
 
 func (v *viewers) setCookie(w http.ResponseWriter, r *http.Request, value string, maxAge int) {
@@ -170,7 +167,8 @@ func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
 	}
 	for _, token := range s.viewers.tokens() {
 		if equal(strings.TrimSpace(in.Token), token) {
-			value := s.viewers.cookieValue(token, time.Now().Add(sessionLength).Unix())
+			value := rand.Text()
+			s.viewers.sessions.begin(s.viewers.sessionID(value, token))
 			s.viewers.setCookie(w, r, value, int(sessionLength/time.Second))
 			return
 		}
@@ -180,6 +178,11 @@ func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) deleteSession(w http.ResponseWriter, r *http.Request) {
 	allow(w, bodyTimeout)
+	for _, token := range s.viewers.tokens() {
+		if s.viewers.sessions.end(s.viewers.sessionID(s.viewers.cookie(r), token)) {
+			_ = s.registry.store.Flush() // so that a crash does not revive it; persist reports a failure
+		}
+	}
 	s.viewers.setCookie(w, r, "", -1)
 }
 

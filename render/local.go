@@ -3,6 +3,7 @@ package render
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -65,6 +66,29 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	}
 	p.section("Last known members", []string{"NODE", "ADDRESS", "MEMBERSHIP", "ROLE"}, rows)
 	return p.err
+}
+
+// Brief returns the roles and states of the node's services as Local prints them, and whether they
+// accept writes.
+func (v LocalView) Brief() string {
+	r := report{model.Report{Time: v.Time, State: v.State}}
+	var all []string
+	for _, s := range v.Status.Services {
+		state := r.serviceState(model.NodeView{}, s).s
+		if is := role(s).s; is != "-" {
+			state = is + ", " + state
+		}
+		all = append(all, s.Slot+": "+state)
+	}
+	switch w := v.ownWrites(); {
+	case len(all) == 0:
+		return "it runs no database"
+	case w.Status == model.WritesAvailable:
+		all = slices.Insert(all, 0, "it accepts writes")
+	case w.Status == model.WritesUnavailable && v.State.Primary.Node == v.Status.ID:
+		all = slices.Insert(all, 0, "it accepts no writes")
+	}
+	return strings.Join(all, "; ")
 }
 
 // awaitsState reports whether the node is a member whose agent has restarted without a quorum. Raft

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -132,22 +133,21 @@ func (r report) raft(id model.NodeID) text {
 func (r report) nodeState(m model.Member, v model.NodeView) text {
 	var notes []string
 	look := green
+	cause := connectionProblem(v.Error)
+	if m.Want == model.WantMaintenance {
+		cause = "" // the absence was announced
+	}
 	switch {
 	case !v.Known && v.Error != "": // it may have responded to the previous leader
 		since := r.View.Since
 		if m.Joined.After(since) {
 			since = m.Joined
 		}
-		look, notes = red, append(notes, "unreachable for at least "+r.ago(since)+": "+model.Brief(v.Error))
+		look, notes = red, append(notes, because("unreachable for at least "+r.ago(since), cause))
 	case !v.Known:
 		look, notes = amber, append(notes, "not seen yet")
 	case !v.Reachable:
-		look = red
-		note := "unreachable for " + r.ago(v.Contact)
-		if v.Error != "" {
-			note += ": " + model.Brief(v.Error)
-		}
-		notes = append(notes, note)
+		look, notes = red, append(notes, because("unreachable for "+r.ago(v.Contact), cause))
 	case !v.CaughtUp && m.ID != r.View.Self:
 		look, notes = amber, append(notes, "catching up with the Raft log")
 	}
@@ -156,17 +156,47 @@ func (r report) nodeState(m model.Member, v model.NodeView) text {
 		look = amber
 		notes = append(notes, because("leaving", m.Why))
 	case model.WantMaintenance:
-		look = amber
-		if k := m.Maintenance; k != nil {
-			notes = append(notes, because("in maintenance for another "+r.until(k.Until)+", requested by "+k.Owner, k.Reason))
-		} else {
-			notes = append(notes, "maintenance")
-		}
+		look, notes = amber, append(notes, r.maintenance(m))
 	}
 	if look == green {
 		return text{"healthy", green}
 	}
 	return text{strings.Join(notes, "; "), look}
+}
+
+// dialError matches the error of a call that got no connection, with the address and the cause.
+var dialError = regexp.MustCompile(`^.*\bdial tcp (\S+): (?:connect: )?(.+)$`)
+
+// connectionProblem reduces a failed call's error to its cause.
+func connectionProblem(err string) string {
+	return dialError.ReplaceAllString(model.Brief(err), "$2 ($1)")
+}
+
+func (r report) maintenance(m model.Member) string {
+	if k := m.Maintenance; k != nil {
+		return because("in maintenance for another "+r.until(k.Until)+", requested by "+k.Owner, k.Reason)
+	}
+	return "maintenance"
+}
+
+// Absence returns why a node's agent is unreachable and what to do. It returns "" if the agent
+// responds, or if Ferryman itself has taken the node out of service.
+func Absence(rep model.Report, m model.Member) string {
+	r, v := report{rep}, rep.View.Nodes[m.ID]
+	switch {
+	case r.absent(m.ID):
+		return because("unreachable", connectionProblem(v.Error)) + "; check its host, its network and its agent"
+	case !v.Unreachable(), m.Want != model.WantMaintenance, m.Maintenance == nil:
+	case r.State.Rollout.Open() && r.State.Rollout.Updates[m.ID].Part != "", r.State.Turns[m.ID].Away(), r.State.Shutdown != nil:
+	default:
+		return "in maintenance until " + Timestamp(m.Maintenance.Until) + "; start its agent by then, or the node counts as failed"
+	}
+	return ""
+}
+
+// ServiceState returns the STATE of a service whose agent responds, as Status prints it.
+func ServiceState(rep model.Report, id model.NodeID, s model.ServiceStatus) Cell {
+	return report{rep}.databaseState(id, rep.View.Nodes[id], s).cell()
 }
 
 func (r report) serviceState(v model.NodeView, s model.ServiceStatus) text {

@@ -277,15 +277,18 @@ func (r report) attention(p *page) {
 	for _, gap := range r.State.Slots.RecentGaps(r.Time) {
 		add(red, "slot", gap.String()+" ("+r.ago(gap.At)+" ago)")
 	}
-	voters, answer := r.View.Voters(), 0
-	for id, s := range r.View.Raft {
-		if s == model.Voter && r.View.Nodes[id].Reachable {
-			answer++
+	var missing []string
+	for _, m := range r.members() {
+		if absence := Absence(r.Report, m); absence != "" {
+			add(amber, m.Name, absence)
+		}
+		if r.View.Raft[m.ID] == model.Voter && !r.View.Nodes[m.ID].Reachable {
+			missing = append(missing, m.Name)
 		}
 	}
-	if voters > 2 && answer == voters/2+1 {
-		add(amber, "quorum", fmt.Sprintf("only %d of %d Raft voters are reachable; "+
-			"losing another breaks the quorum and prevents failover", answer, voters))
+	if voters := r.View.Voters(); voters > 2 && voters-len(missing) == voters/2+1 {
+		add(amber, "quorum", fmt.Sprintf("only %d of %d Raft voters are reachable (not %s); losing another "+
+			"breaks the quorum and prevents failover", voters-len(missing), voters, strings.Join(missing, ", ")))
 	}
 	for _, digest := range slices.Sorted(maps.Keys(r.State.Quarantined)) {
 		q := r.State.Quarantined[digest]

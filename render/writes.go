@@ -40,8 +40,7 @@ func Timestamp(t time.Time) string { return t.UTC().Format(time.DateTime + " MST
 func (v LocalView) Writes() model.Writes {
 	const leaderless = "this node cannot reach a Raft leader (no quorum, or a network partition)"
 	r := report{model.Report{Time: v.Time, State: v.State}}
-	r.View.Nodes = map[model.NodeID]model.NodeView{v.Status.ID: {Reachable: true, Status: v.Status}}
-	w, primary := assess.Writes(r.Report), v.State.Primary
+	w, primary := v.ownWrites(), v.State.Primary
 	switch {
 	case w.Status == model.WritesAvailable:
 		return w
@@ -58,4 +57,10 @@ func (v LocalView) Writes() model.Writes {
 	}
 	w.Code, w.Reason = "no-leader", w.Reason+"; "+leaderless
 	return w
+}
+
+// ownWrites assesses the cluster as if only this node were reachable.
+func (v LocalView) ownWrites() model.Writes {
+	nodes := map[model.NodeID]model.NodeView{v.Status.ID: {Reachable: true, Status: v.Status}}
+	return assess.Writes(model.Report{Time: v.Time, State: v.State, View: model.View{Nodes: nodes}})
 }

@@ -22,6 +22,8 @@ type Timeline struct {
 	// Ended is zero while it is in progress.
 	Ended time.Time      `json:"ended,omitzero"`
 	Steps []TimelineStep `json:"steps"`
+	// DowntimeSeconds is how long writes were unavailable; zero if no finished outage is known.
+	DowntimeSeconds float64 `json:"downtimeSeconds,omitempty"`
 
 	epoch uint64 // of the new primary
 }
@@ -142,12 +144,21 @@ func (t *Timeline) add(e model.Event) {
 	}
 }
 
-// addOutage extends a failover's timeline back to the start of the outage, which precedes the
-// failure's detection. If writes returned well after the promotion, it extends the end too.
+// addOutage adds the write downtime to the timeline.
 func (t *Timeline) addOutage(outages []fleet.Outage) {
-	if t.Kind != kindFailover {
-		return
+	if t.Kind == kindFailover {
+		t.extend(outages)
 	}
+	for _, o := range outages {
+		if o.Status == model.WritesUnavailable && o.From.Before(t.Ended) && o.To.After(t.Steps[0].Time) {
+			t.DowntimeSeconds += o.To.Sub(o.From).Seconds()
+		}
+	}
+}
+
+// extend extends a failover's timeline back to the start of the outage, which precedes the
+// failure's detection. If writes returned well after the promotion, it extends the end too.
+func (t *Timeline) extend(outages []fleet.Outage) {
 	var first *fleet.Outage
 	start := t.Steps[0].Time
 	for _, o := range slices.Backward(outages) { // an outage changes its status and code as it goes

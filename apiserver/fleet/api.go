@@ -237,15 +237,7 @@ type Sample struct {
 }
 
 // Outage is a period in which writes were unavailable or their availability was unknown.
-type Outage struct {
-	From time.Time `json:"from"`
-	// To is zero while the outage lasts.
-	To     time.Time         `json:"to,omitzero"`
-	Status model.WriteStatus `json:"status"`
-	// Code is a model.Writes.Code, or CodeStale for a period without reports.
-	Code   string `json:"code"`
-	Reason string `json:"reason,omitempty"`
-}
+type Outage = model.Outage
 
 // Session says whether the request may read the fleet.
 type Session struct {

@@ -193,6 +193,20 @@ func TestOutages(t *testing.T) {
 	}
 }
 
+func TestClusterRecordReplacesWhatTheServerInferred(t *testing.T) {
+	t.Parallel()
+	const down, unknown = model.WritesUnavailable, model.WritesUnknown
+	r := steady()
+	r.Time, r.State.Format = at(900), model.FormatOutages
+	r.State.Outages = []Outage{{From: at(20), To: at(30), Status: down, Code: "a"}, {From: at(102), To: at(105), Status: down, Code: "b"}}
+	stored := []Outage{{From: at(1), To: at(2), Status: down, Code: "older"},
+		{From: at(10), To: at(40), Status: unknown, Code: CodeStale}, {From: at(102), Status: unknown, Code: "open"}}
+	const want = "older 1-2, stale 10-20, a 20-30, stale 30-40, b 102-105"
+	if got := describe(RecordReport(RecordReport(stored, r), r)); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestSwitchoverBetweenTwoReportsCountsAsDowntime(t *testing.T) {
 	t.Parallel()
 	step := func(id uint64, op model.Op, began float64) model.Step {
@@ -208,6 +222,10 @@ func TestSwitchoverBetweenTwoReportsCountsAsDowntime(t *testing.T) {
 		{Time: at(6), Kind: "switchover", Code: model.EventSwitchoverCompleted}}
 	if got := describe(RecordReport(RecordReport(nil, r), r)); got != "switchover 5-5.75" {
 		t.Errorf("got %q", got)
+	}
+	r.State.Outages = []Outage{{From: at(6), To: at(7), Status: model.WritesUnavailable, OrEarlier: true}}
+	if got := describe(RecordReport(RecordReport(nil, r), r)); got != "switchover 5-7" {
+		t.Errorf("with its end seen by the next leader: got %q", got)
 	}
 }
 

@@ -19,6 +19,8 @@ const (
 	MaxEvents  = 1000
 	// maxSamples is about the number of samples in one response.
 	maxSamples = 360
+	// leaderChange is the longest time that no leader observes around a transfer of leadership.
+	leaderChange = 2 * time.Second
 )
 
 // RecordGap returns outages with a period without reports added.
@@ -35,55 +37,48 @@ func RecordGap(outages []Outage, from, to time.Time) []Outage {
 		Reason: "the api-server received no status updates from the cluster"})
 }
 
-// RecordReport returns outages updated with what r says about writes.
+// AccountsFor reports whether r lists all downtime from the given time on, provided that the
+// cluster's state had model.FormatOutages by then.
+func AccountsFor(r model.Report, from time.Time) bool {
+	all := r.State.Outages
+	return r.State.Format >= model.FormatOutages && !assess.Writes(r).OrEarlier &&
+		(len(all) < model.KeepOutages || all[0].From.Before(from)) &&
+		!slices.ContainsFunc(all, func(o Outage) bool { return o.OrEarlier && o.To.After(from) })
+}
+
+// RecordReport returns outages updated with what r says about writes. The cluster's own record
+// takes precedence, because the server may have missed reports.
 func RecordReport(outages []Outage, r model.Report) []Outage {
-	if observing(r) {
+	if IsObserving(r) {
 		return outages
 	}
-	outages = slices.Clone(outages)
-	w, ongoing := assess.Writes(r), false
-	if n := len(outages); n > 0 && outages[n-1].To.IsZero() {
-		last := &outages[n-1]
-		if ongoing = last.Status == w.Status; !ongoing {
-			last.To = latest(last.From, r.Time)
-		}
+	if n := len(outages); n > 0 && outages[n-1].To.IsZero() && r.State.Format >= model.FormatOutages {
+		outages = outages[:n-1] // it has ended and is in the cluster's record, or is added again
 	}
-	// A cluster that has never had a database has no downtime, and neither has a standby.
-	if _, deployed := r.State.Complete[model.PartDatabase]; deployed && !ongoing &&
-		w.Status != model.WritesAvailable && w.Code != model.CodeStandby {
-		outages = beginOutage(outages, w, r.Time)
+	for _, o := range r.State.Outages {
+		o.Code, o.Reason = clip(o.Code, maxWord), clip(o.Reason, maxText)
+		outages = insert(outages, o)
 	}
+	w := assess.Writes(r)
+	w.Code, w.Reason = clip(w.Code, maxWord), clip(w.Reason, maxText)
+	if _, deployed := r.State.Complete[model.PartDatabase]; !deployed { // so it has no downtime
+		w.Status = model.WritesAvailable
+	}
+	outages = assess.RecordWrites(outages, w, r.Time)
 	for _, measured := range switchovers(r.State) {
-		outages = insertSwitchover(outages, measured)
+		outages = insert(outages, measured)
+	}
+	for i := len(outages) - 1; i > 0; i-- {
+		// A new leader may find the rest of an outage that was too brief for the last one to record.
+		if o, before := outages[i], &outages[i-1]; o.OrEarlier && !o.To.IsZero() && o.Status == model.WritesUnavailable &&
+			before.Status == o.Status && o.From.Sub(before.To) < leaderChange {
+			before.To, outages = o.To, slices.Delete(outages, i, i+1)
+		}
 	}
 	outages = slices.DeleteFunc(outages, func(o Outage) bool {
 		return !o.To.IsZero() && r.Time.Sub(o.To) > Retention
 	})
 	return outages[max(0, len(outages)-MaxOutages):]
-}
-
-// beginOutage appends an outage that has not ended. If writes are known to have been unavailable
-// since an earlier time, it replaces the periods of unknown availability since that time.
-func beginOutage(outages []Outage, w model.Writes, now time.Time) []Outage {
-	from := w.Since
-	if from.IsZero() {
-		from = now
-	}
-	for len(outages) > 0 {
-		last := &outages[len(outages)-1]
-		if !last.To.After(from) {
-			break
-		}
-		if w.Status == model.WritesUnknown || last.Status != model.WritesUnknown {
-			from = last.To
-		} else if last.From.Before(from) {
-			last.To = from
-		} else {
-			outages = outages[:len(outages)-1]
-		}
-	}
-	return append(outages, Outage{From: from, Status: w.Status, Code: clip(w.Code, maxWord),
-		Reason: clip(w.Reason, maxText)})
 }
 
 // switchovers returns the time from fence to promotion of each switchover in the step history. Most
@@ -127,18 +122,38 @@ func duringSwitchover(events []model.Event, from, to time.Time) bool {
 	return active
 }
 
-// insertSwitchover adds the outage of a switchover that was too short to appear in any report.
-func insertSwitchover(outages []Outage, measured Outage) []Outage {
-	at := len(outages)
-	for i, o := range slices.Backward(outages) {
+// insert returns outages with a finished one added. It is merged with the overlapping ones that
+// have its status, and replaces the overlapping parts of the others.
+func insert(outages []Outage, o Outage) []Outage {
+	if !o.To.After(o.From) {
+		return outages
+	}
+	var before, after []Outage
+	for _, old := range outages {
+		endsLater := old.To.IsZero() || old.To.After(o.To)
 		switch {
-		case o.From.After(measured.To):
-			at = i
-		case o.To.IsZero() || !o.To.Before(measured.From):
-			return outages
+		case !endsLater && !old.To.After(o.From):
+			before = append(before, old)
+		case o.To.IsZero() || !old.From.Before(o.To):
+			after = append(after, old)
+		case old.Status == o.Status && old.Code != CodeStale:
+			if old.From.Before(o.From) {
+				o.From, o.Code, o.Reason, o.OrEarlier = old.From, old.Code, old.Reason, old.OrEarlier
+			}
+			if endsLater {
+				o.To = old.To
+			}
+		default:
+			if head := old; old.From.Before(o.From) {
+				head.To = o.From
+				before = append(before, head)
+			}
+			if old.From = o.To; endsLater {
+				after = append(after, old)
+			}
 		}
 	}
-	return slices.Insert(outages, at, measured)
+	return slices.Concat(before, []Outage{o}, after)
 }
 
 // NewHistory returns the history of the span that ends at now. Samples are merged so that there are

@@ -3,6 +3,7 @@ package fleet
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -47,7 +48,7 @@ func (f *findings) add(health Health, code, node, text, command string) {
 // problems returns what needs attention in r, whose summary so far is s.
 func problems(r model.Report, s Summary) []Problem {
 	var f findings
-	if observing(r) {
+	if IsObserving(r) {
 		f.add(HealthBusy, "writes-unknown", "", "a new Raft leader is collecting the status of all nodes", "")
 	} else {
 		f.writes(s.Writes, r)
@@ -78,9 +79,9 @@ func problems(r model.Report, s Summary) []Problem {
 	return f
 }
 
-// observing reports whether writes are unknown only because a new leader has not asked the nodes
+// IsObserving reports whether writes are unknown only because a new leader has not asked the nodes
 // yet. That takes a few seconds at most, and follows every planned transfer of leadership too.
-func observing(r model.Report) bool {
+func IsObserving(r model.Report) bool {
 	return assess.Writes(r).Status == model.WritesUnknown &&
 		slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "observing" })
 }
@@ -94,8 +95,32 @@ func (f *findings) writes(w model.Writes, r model.Report) {
 		health = HealthBusy
 	case w.Code == model.CodeReadOnlyDefault:
 		health = HealthWarning
+	case w.Status == model.WritesUnknown && awaitsAgentUpdate(r):
+		health = HealthBusy
 	}
 	f.add(health, "writes-"+string(w.Status), "", w.Reason, "ferryman status")
+}
+
+// awaitsAgentUpdate reports whether writes are unknown only because a rollout is restarting an
+// agent, which leaves its database running.
+func awaitsAgentUpdate(r model.Report) bool {
+	if !r.State.Rollout.Open() {
+		return false
+	}
+	r.Writes, r.View.Nodes = model.Writes{}, maps.Clone(r.View.Nodes)
+	for id, update := range r.State.Rollout.Updates {
+		v, member := r.View.Nodes[id]
+		_, overdue := r.View.UnplannedAbsence(&r.State, id, r.Time)
+		switch {
+		case !member || update.Part != model.PartAgents || v.Reachable || overdue:
+		case !v.Known: // it stopped before this leader was elected
+			return true
+		default:
+			v.Reachable = true
+			r.View.Nodes[id] = v
+		}
+	}
+	return assess.Writes(r).Status == model.WritesAvailable
 }
 
 // isPlannedDowntime reports whether a major upgrade, or its undo, has blocked writes for no longer
@@ -174,9 +199,9 @@ func (f *findings) state(r model.Report) {
 
 func (f *findings) node(r model.Report, m model.Member) {
 	if fault, planned := nodeFault(r, m); planned {
-		f.add(HealthBusy, "node-busy", m.Name, m.Name+" "+fault, "")
+		f.add(HealthBusy, "node-busy", m.Name, m.Name+": "+fault, "")
 	} else if fault != "" {
-		f.add(HealthWarning, "node-unhealthy", m.Name, m.Name+" "+fault, "ferryman status")
+		f.add(HealthWarning, "node-unhealthy", m.Name, m.Name+": "+fault, "ferryman status")
 	}
 }
 
@@ -195,7 +220,9 @@ func (f *findings) attention(r model.Report) {
 		if nodes[subject] {
 			code, node = "node-warning", subject
 		}
-		switch {
+		switch m, _ := r.State.Member(node); {
+		case node != "" && text == model.Shorten(render.Absence(r, m)):
+			continue // reported for its node
 		case row[0].Tone != render.ToneWarn && row[0].Tone != render.ToneBad:
 			continue
 		case code == "quarantined": // it outlasts the failed rollout, and needs no action
@@ -233,34 +260,34 @@ func nodeFault(r model.Report, m model.Member) (fault string, planned bool) {
 	held := render.MajorNodeState(r.State, m.ID)
 	switch _, absent := r.View.UnplannedAbsence(&r.State, m.ID, r.Time); {
 	case absent:
-		return because("is unreachable", v.Error), false
+		return render.Absence(r, m), false
 	case m.Want == model.WantLeaving:
-		return because("is leaving", m.Why), !m.Lost
+		return because("leaving", m.Why), !m.Lost
 	case m.Want == model.WantMaintenance:
-		return "is in maintenance", true
+		return cmp.Or(render.Absence(r, m), "in maintenance"), true
 	case !v.Known && v.Error == "":
-		return "has not reported to the Raft leader yet", true
+		return "not seen by the Raft leader yet", true
 	case !v.Reachable:
-		return because("is unreachable", v.Error), planned
+		return "unreachable", planned
 	case r.State.Major.IsReserve(m.ID): // the way back says what is wrong with its database
 		return "", false
 	case held != "":
-		return "is " + held, true
+		return held, true
 	case len(v.Status.Services) < len(m.Services):
-		return "is not reporting all of its services", planned
+		return "not reporting all of its services", planned
 	}
 	for _, svc := range v.Status.Services {
-		switch in := svc.Instance; {
+		in, state := svc.Instance, render.ServiceState(r, m.ID, svc)
+		switch {
+		case state.Tone == render.ToneMuted: // a spare
 		case in.Work != nil && !in.Healthy:
-			return in.Work.String(), true
-		case !in.Running:
-			return because("is not running its database", cmp.Or(in.Reason, svc.Unit.Result)), planned
-		case in.Unobservable != "":
-			return because("cannot query its database", in.Unobservable), planned
+			return state.Text, true
+		case !in.Running || in.Unobservable != "":
+			return because(state.Text, in.Unobservable), planned
 		case !in.Healthy || in.Diverged:
-			return because("is unhealthy", in.Reason), planned || r.State.Switchover != nil
+			return state.Text, planned || r.State.Switchover != nil
 		case v.Stalled() && svc.Slot == r.State.Primary.Slot:
-			return "has stopped receiving data from the primary", planned
+			return state.Text, planned
 		}
 	}
 	return "", false

@@ -288,6 +288,7 @@ func CheckLimits(r model.Report) error {
 		count, limit int
 	}{
 		{"events", len(r.State.Events), MaxEvents},
+		{"outages", len(r.State.Outages), MaxOutages},
 		{"steps", len(r.State.Steps), maxSteps},
 		{"waits", len(r.Decision.Waits), maxSteps},
 		{"nodes", max(len(r.State.Members), len(r.View.Nodes)), maxNodes},

@@ -26,7 +26,10 @@ const (
 )
 
 // serverBucket holds the server's own data. No cluster name starts with a dot.
-const serverBucket = ".server"
+const (
+	serverBucket = ".server"
+	keySessions  = "c"
+)
 
 // maxEventSize is the largest encoded event that is kept.
 const maxEventSize = 16 << 10
@@ -119,6 +122,19 @@ func (s *Store) Secret() []byte {
 	secret := []byte(rand.Text())
 	s.put(serverBucket, key, secret)
 	return secret
+}
+
+// PutSessions replaces the expiry times of the browsers' sessions, by ID.
+func (s *Store) PutSessions(expires map[string]time.Time) {
+	s.putJSON(serverBucket, keySessions, expires, math.MaxInt)
+}
+
+// Sessions returns what PutSessions stored. If that is unreadable, the browsers must sign in again.
+func (s *Store) Sessions() map[string]time.Time {
+	if all, _ := scanJSON[map[string]time.Time](s, serverBucket, keySessions, ""); len(all) > 0 && all[0] != nil {
+		return all[0]
+	}
+	return map[string]time.Time{}
 }
 
 // putJSON stores value unless it is larger than limit, or has a time that JSON cannot express.

@@ -26,6 +26,8 @@ type Store struct {
 	// damage is set once bbolt has panicked. It may still hold its locks, so db is not used again.
 	damage atomic.Pointer[error]
 
+	flushing sync.Mutex // keeps an older value from overwriting a newer one
+
 	mu      sync.Mutex
 	pending map[string]map[string][]byte // unwritten values, by cluster and key
 }
@@ -143,6 +145,8 @@ func (s *Store) Flush() error {
 	if s.db == nil {
 		return nil
 	}
+	s.flushing.Lock()
+	defer s.flushing.Unlock()
 	s.mu.Lock()
 	batch := make(map[string]map[string][]byte, len(s.pending))
 	for cluster, values := range s.pending {

@@ -215,8 +215,7 @@ func (p *Session) form(ctx context.Context) (err error) {
 	if p.Doc, err = p.Cluster.FirstDocument(); err != nil {
 		return err
 	}
-	// Use the default lease for a live demo. A short one is faster, but the dashboard would warn
-	// about every agent until its restart.
+	// A live demo shows how long a failover takes with the default lease.
 	if failover := &p.Doc.Database.Failover; p.view.live && failover.Mode == model.FailoverAutomatic {
 		failover.LeaseTTL = model.DefaultLeaseTTL
 	}
@@ -289,21 +288,24 @@ func (p *Session) kill(ctx context.Context, pick func(model.Report) model.NodeID
 		return err
 	}
 	p.view.note("killed all processes of host %s", victim.Name)
-	kept := false
+	var retired []model.RetiredHost // a failover can also put an earlier victim's writes in doubt
 	if err := p.Until(ctx, func(r model.Report) error {
 		if _, there := r.State.Members[victim.ID]; there {
 			return fmt.Errorf("%s has not been removed from the cluster", victim.Name)
 		}
-		kept = slices.ContainsFunc(r.State.RetiredHosts, func(h model.RetiredHost) bool { return h.Node == victim.ID && h.Kept != "" })
+		retired = r.State.RetiredHosts
 		return Settled(p.Doc, p.Doc.Database.Version)(r)
 	}); err != nil {
 		return err
 	}
-	if kept {
-		if err := p.Cluster.Request(ctx, model.Request{Kind: model.RequestReleaseHost, Node: victim.Name}); err != nil {
+	for _, h := range retired {
+		if h.Kept == "" {
+			continue
+		}
+		if err := p.Cluster.Request(ctx, model.Request{Kind: model.RequestReleaseHost, Node: h.Name}); err != nil {
 			return err
 		}
-		p.view.note("released host %s, which was kept in case it had the only copy of a write", victim.Name)
+		p.view.note("released host %s, which was kept in case it had the only copy of a write", h.Name)
 	}
 	return p.Writes(ctx, 20)
 }

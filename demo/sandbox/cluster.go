@@ -164,7 +164,7 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	}
 	server, err := apiserver.New(apiserver.Config{Document: s.Document, Artefacts: filepath.Join(s.Dir, "artefacts"),
 		State: filepath.Join(s.Dir, "api-server.json"), Provisioner: s.provisioner(log), Log: log,
-		Name: model.ClusterName(clusterID), AdminTokenFile: adminToken})
+		Name: model.ClusterName(clusterID), AdminTokenFile: adminToken, Store: filepath.Join(s.Dir, "fleet.db")})
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	if hosts, err := s.provisioner(log).List(ctx); err == nil && len(hosts) == 0 {
+	if hosts, err := s.addresses(); err == nil && len(hosts) == 0 {
 		if err := server.RequestHosts(ctx, firstHost); err != nil {
 			return errors.Join(fmt.Errorf("cannot create the first host: %w", err), ln.Close())
 		}

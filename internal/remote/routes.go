@@ -54,6 +54,6 @@ type Leaderless struct {
 	Node    string `json:"node"`
 	// Seconds is how long the agent has had no leader.
 	Seconds float64 `json:"seconds"`
-	// Databases describes the node's databases.
+	// Databases describes the node's databases, and whether they accept writes.
 	Databases string `json:"databases"`
 }

@@ -211,9 +211,9 @@ var table = []stage{
 	// The API server and monitoring.
 	{name: "Ansible", covers: fleetCode + "ansible", suite: ansibleHosts, split: true,
 		tests: "AnsibleCreatesNoClusterByMistake FleetWithAnsible PostgreSQLWithAnsible", needs: "release"},
-	{name: "dashboard", covers: fleetCode + "dashboard", suite: browser, skip: "RealCluster GrafanaQueries"},
+	{name: "dashboard", covers: fleetCode + "dashboard", suite: browser, skip: "RealCluster.* GrafanaQueries"},
 	{name: "dashboard of real clusters", covers: fleetCode + "dashboard", suite: browser,
-		tests: "RealCluster"},
+		tests: "RealCluster.*"},
 	{name: "queries and alerts", covers: fleetCode, tests: "Promtool GrafanaQueries", needs: "apt=prometheus",
 		suite: suite{packages: "./agent/telemetry ./apiserver ./test/dashboard", tag: "e2e"}},
 

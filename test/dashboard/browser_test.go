@@ -59,9 +59,10 @@ func newBrowser(t testing.TB) *browser {
 	}
 	var created struct{ SessionID string }
 	b.call("POST", "", object{"capabilities": object{"alwaysMatch": object{
-		"goog:chromeOptions": object{"binary": chromium, "args": args},
-		"goog:loggingPrefs":  object{"browser": "SEVERE"},
-		"timeouts":           object{"script": sandbox.Timeout.Milliseconds()},
+		"goog:chromeOptions":  object{"binary": chromium, "args": args},
+		"acceptInsecureCerts": true, // the tests' own
+		"goog:loggingPrefs":   object{"browser": "SEVERE"},
+		"timeouts":            object{"script": sandbox.Timeout.Milliseconds()},
 	}}}, &created)
 	b.session += "/" + created.SessionID
 	t.Cleanup(func() {
@@ -119,6 +120,9 @@ func (b *browser) call(method, path string, parameters object, result any) {
 	b.t.Helper()
 	body, err := json.Marshal(parameters)
 	must(b.t, err)
+	if parameters == nil {
+		body = nil
+	}
 	request, err := http.NewRequest(method, b.session+path, bytes.NewReader(body))
 	must(b.t, err)
 	response, err := http.DefaultClient.Do(request)
@@ -256,6 +260,28 @@ func (b *browser) screenshot(name string, height int) {
 	b.devTools("Page.captureScreenshot", object{"captureBeyondViewport": true,
 		"clip": object{"x": 0, "y": 0, "width": size[0], "height": size[1], "scale": 1}}, &image)
 	must(b.t, os.WriteFile(filepath.Join(dir, name+".png"), image.Data, 0o644))
+}
+
+// watch records every text that the elements that match will have, and returns a function that
+// lists them. It sees what is too brief for a poll.
+func (b *browser) watch(selector string) (seen func() string) {
+	b.t.Helper()
+	eval[any](b, `((selector) => {
+		const texts = (window.seen ??= {})[selector] = new Set();
+		new MutationObserver(() => $$(selector).forEach((e) => texts.add(e.textContent)))
+			.observe(document.body, { subtree: true, childList: true, characterData: true });
+	})(arguments[0])`, selector)
+	return func() string { return eval[string](b, `[...window.seen[arguments[0]]].join(" | ")`, selector) }
+}
+
+// assertLacks fails the test if text contains any of the unwanted ones.
+func assertLacks(t testing.TB, text string, unwanted ...string) {
+	t.Helper()
+	for _, one := range unwanted {
+		if strings.Contains(text, one) {
+			t.Errorf("the page says %q in %q", one, text)
+		}
+	}
 }
 
 // assertNothingHealthy fails the test if anything is drawn in green, or a summary claims health.

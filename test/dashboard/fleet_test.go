@@ -228,12 +228,16 @@ func TestBehindAProxy(t *testing.T) {
 	b.open(s.url() + "/")
 	b.await(".sign-in", "authenticating proxy")
 
-	var silent atomic.Bool
+	var silent, expired atomic.Bool
 	forward := http.StripPrefix("/databases", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(&url.URL{Scheme: "http", Host: s.address})
 		r.Out.Header.Set("X-User", "kim")
 	}})
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if expired.Load() {
+			http.Redirect(w, r, "/login", http.StatusFound)
+			return
+		}
 		forward.ServeHTTP(silencer{w, &silent, r.Context().Done()}, r)
 	}))
 	defer proxy.Close()
@@ -245,6 +249,10 @@ func TestBehindAProxy(t *testing.T) {
 	silent.Store(true)
 	b.await(".banner", "The api-server is not responding")
 	b.assertNothingHealthy()
+
+	t.Log("the proxy's session ends")
+	expired.Store(true)
+	b.await(".sign-in", "reload this page")
 }
 
 // silencer holds back the rest of a response once silent is set.
@@ -264,7 +272,7 @@ func (s silencer) Write(p []byte) (int, error) {
 }
 
 func TestSignIn(t *testing.T) {
-	s, b := newServer(t, "orders"), newBrowser(t)
+	s, b := newServer(t, "orders").withTLS(), newBrowser(t)
 	s.start()
 	b.open(s.url() + "/ui/#/clusters/orders")
 	b.awaitTrue(`document.activeElement.id === "token"`)
@@ -278,13 +286,46 @@ func TestSignIn(t *testing.T) {
 	if visible != s.url()+"/ui/[{},{}]" {
 		t.Errorf("scripts can read %q", visible)
 	}
+	var jar struct {
+		Cookies []struct {
+			Name, Value string
+			Secure      bool
+		}
+	}
+	b.devTools("Network.getCookies", object{}, &jar)
+	if len(jar.Cookies) != 1 || !jar.Cookies[0].Secure {
+		t.Fatalf("the cookies are %+v, want a secure one", jar.Cookies)
+	}
+
+	t.Log("signing out in a second window ends the session in both, also for a copy of the cookie")
+	banners := b.watch(".banner")
+	var first string
+	var second struct{ Handle string }
+	b.call("GET", "/window", nil, &first)
+	b.call("POST", "/window/new", object{"type": "window"}, &second)
+	b.call("POST", "/window", object{"handle": second.Handle}, nil)
+	b.open(s.url() + "/")
+	b.await("#connection", "Live")
 	b.click("#sign-out")
 	b.await(".sign-in")
+	b.call("POST", "/window", object{"handle": first}, nil)
+	b.await(".sign-in")
+	assertLacks(t, banners(), "not responding")
+	request, err := http.NewRequest("GET", s.url()+fleet.PathClusters, nil)
+	must(t, err)
+	request.AddCookie(&http.Cookie{Name: jar.Cookies[0].Name, Value: jar.Cookies[0].Value})
+	response, err := s.client.Do(request)
+	must(t, err)
+	if response.Body.Close(); response.StatusCode != http.StatusUnauthorized {
+		t.Errorf("the cookie still gets %s", response.Status)
+	}
 
 	t.Log("replacing the token ends the session")
 	b.signIn(s.url())
+	banners = b.watch(".banner")
 	s.write(s.config.Viewer.TokenFile, "another-viewer-token-of-the-tests")
 	b.await(".sign-in")
+	assertLacks(t, banners(), "not responding")
 }
 
 func TestHTMLInReportsIsEscaped(t *testing.T) {

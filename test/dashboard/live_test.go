@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -20,13 +21,14 @@ import (
 // cluster is a real three-node cluster of demodb, whose api-server is of this build.
 type cluster struct {
 	*sandbox.Cluster
-	t   testing.TB
-	doc model.Document
+	t          testing.TB
+	doc        model.Document
+	stopServer func()
 }
 
 // startCluster runs program as the agents, and opens the dashboard at the address that the demo
-// prints.
-func startCluster(t testing.TB, b *browser, program string) *cluster {
+// prints. Each of changes is applied before the first host starts.
+func startCluster(t testing.TB, b *browser, program string, changes ...func(*cluster)) *cluster {
 	t.Helper()
 	hosts, err := sandbox.New(t.Context(), sandbox.DemoEngine{}, program)
 	must(t, err)
@@ -36,14 +38,21 @@ func startCluster(t testing.TB, b *browser, program string) *cluster {
 	c.doc, err = c.FirstDocument()
 	must(t, err)
 	c.doc.Database.Failover.LeaseTTL = model.DefaultLeaseTTL // the demo's is too short for a busy machine
+	for _, change := range changes {
+		change(c)
+	}
 	must(t, c.Publish(&c.doc))
-	background(t, func(ctx context.Context) error {
-		return sandbox.ServeAPI(ctx, c.Dir, c.Address, slog.New(slog.DiscardHandler))
-	})
+	c.startServer()
 	c.settle(c.doc.Database.Version)
 	b.open(c.DashboardURL())
 	b.await(`.cluster[data-health="ok"] #healthy`, "3 of 3")
 	return c
+}
+
+func (c *cluster) startServer() {
+	c.stopServer = background(c.t, func(ctx context.Context) error {
+		return sandbox.ServeAPI(ctx, c.Dir, c.Address, slog.New(slog.DiscardHandler))
+	})
 }
 
 // settle waits until the cluster runs version, with automatic failover.
@@ -64,9 +73,7 @@ func (c *cluster) failOver(b *browser) {
 	c.t.Helper()
 	old := harness.PrimaryHost(c.settle(c.doc.Database.Version))
 	b.await(fmt.Sprintf(`.box.primary[data-node=%q]`, old), "healthy")
-	// The outage may be over before a poll sees it, so the page keeps a record.
-	eval[any](b, `void new MutationObserver(() => { window.alarmed ||= !!$('.cluster[data-health="critical"]') })
-		.observe(document.body, { subtree: true, attributes: true })`)
+	healths := b.watch(".heading .pill")
 	must(c.t, c.Processes().Kill(c.t.Context(), old))
 	var next string
 	pageWait.Until(c.t, "another node accepts writes", func() error {
@@ -81,7 +88,7 @@ func (c *cluster) failOver(b *browser) {
 	b.await(fmt.Sprintf(`.box.primary.good[data-node=%q]`, next))
 	b.await("#writes", "Available on "+next)
 	b.awaitTrue(`/outage|unknown/.test($("#downtime figcaption").innerText)`)
-	if !eval[bool](b, "!!window.alarmed") {
+	if !strings.Contains(healths(), "Critical") {
 		c.t.Error("the page never showed the cluster as critical")
 	}
 }

@@ -208,7 +208,7 @@ func (s *sample) rolledBack(version, reason string) *sample {
 // unreachable makes a node's agent unreachable.
 func (s *sample) unreachable(id model.NodeID, age time.Duration) *sample {
 	s.changeNode(id, func(v *model.NodeView) {
-		v.Reachable, v.Contact, v.Error = false, s.ago(age), "no route to host"
+		v.Reachable, v.Contact, v.Error = false, s.ago(age), "Status call: dial tcp 192.0.2.1:7400: connect: no route to host"
 	})
 	return s
 }
@@ -267,5 +267,6 @@ func grouped(name string) *sample {
 	place(51, "sql", "", "sql1", zones[0])
 	place(52, "sql", "", "sql2", zones[1])
 	s.State.Topology, s.View.Self = t, "mgm1"
+	s.State.Accepted.Document.Database.Roles = map[string]model.RoleSpec{"mgmd": {Count: 1}, "data": {Count: 4}, "sql": {Count: 2}}
 	return s.unreachable("data4", 38*time.Second)
 }

@@ -5,17 +5,20 @@ package dashboard
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
+	"ferryman/agent/source"
 	"ferryman/apiserver"
 	"ferryman/internal/host/port"
 	"ferryman/model"
@@ -29,6 +32,7 @@ type server struct {
 	config  apiserver.Config
 	address string
 	stop    func()
+	client  *http.Client
 	samples map[string]*sample // of a sampleFleet
 }
 
@@ -36,7 +40,7 @@ type server struct {
 func newServer(t testing.TB, names ...string) *server {
 	t.Helper()
 	dir := t.TempDir()
-	s := &server{t: t, address: port.Free(), config: apiserver.Config{
+	s := &server{t: t, address: port.Free(), client: http.DefaultClient, config: apiserver.Config{
 		Fleet:  apiserver.Fleet{Dir: t.TempDir(), TokensDir: t.TempDir()},
 		Viewer: apiserver.Viewer{TokenFile: filepath.Join(dir, "viewer.token")},
 		Store:  filepath.Join(dir, "store"), StaleAfter: 10 * time.Minute,
@@ -56,7 +60,21 @@ func (s *server) write(path, content string) {
 	must(s.t, os.WriteFile(path, []byte(content), 0o600))
 }
 
-func (s *server) url() string { return "http://" + s.address }
+// withTLS gives the server the certificate of package httptest.
+func (s *server) withTLS() *server {
+	other := httptest.NewTLSServer(http.NotFoundHandler())
+	defer other.Close()
+	s.config.TLS, s.client = &tls.Config{Certificates: other.TLS.Certificates}, other.Client()
+	s.client.Transport.(*http.Transport).TLSClientConfig.ServerName = other.Certificate().DNSNames[0]
+	return s
+}
+
+func (s *server) url() string {
+	if s.config.TLS != nil {
+		return "https://" + s.address
+	}
+	return "http://" + s.address
+}
 
 func (s *server) start() {
 	s.t.Helper()
@@ -85,13 +103,19 @@ func background(t testing.TB, run func(context.Context) error) (stop func()) {
 // report sends a report as the cluster's leader would.
 func (s *server) report(name string, r model.Report) {
 	s.t.Helper()
-	body, err := json.Marshal(r)
+	s.post(name, source.PathStatus, r)
+}
+
+// post sends data as one of the cluster's agents.
+func (s *server) post(name, path string, data any) {
+	s.t.Helper()
+	body, err := json.Marshal(data)
 	must(s.t, err)
-	pageWait.Until(s.t, "report for "+name, func() error { // the server may not have read its directory yet
-		request, err := http.NewRequest("POST", s.url()+"/clusters/"+name+"/status", bytes.NewReader(body))
+	pageWait.Until(s.t, path+" of "+name, func() error { // the server may not have read its directory yet
+		request, err := http.NewRequest("POST", s.url()+"/clusters/"+name+path, bytes.NewReader(body))
 		must(s.t, err)
 		request.Header.Set("Authorization", "Bearer "+clusterToken(name))
-		response, err := http.DefaultClient.Do(request)
+		response, err := s.client.Do(request)
 		if err != nil {
 			return err
 		}

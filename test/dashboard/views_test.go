@@ -18,7 +18,7 @@ func TestViews(t *testing.T) {
 		for _, screen := range []struct {
 			suffix string
 			width  int
-		}{{"-phone", 390}, {"", 1440}} {
+		}{{"-phone", 360}, {"", 1440}} {
 			b.resize(screen.width, 900)
 			b.settle()
 			if got := eval[int](b, "document.documentElement.scrollWidth"); got > screen.width {
@@ -38,7 +38,7 @@ func TestViews(t *testing.T) {
 	b.awaitTrue(`$$(".edges g").length === 2`)
 	b.await(".track", "db2 updated in 6.4s db3 updating db1 pending")
 	b.await(".activity", "start db3/db 17.6", "maxUnavailable is 1")
-	b.await("#timeline", "Failover from db2 to db1", "took 5.8s", "Writes unavailable", "Promoted +5.8s")
+	b.await("#timeline", "Failover from db2 to db1", "took 5.8s, write downtime 5.8s", "Writes unavailable", "Promoted +5.8s")
 	b.await("#lag", "peak 1.", "db2", "db3")
 	b.await("#downtime", "5.8s in 1 outage")
 	b.await("#backups", "Restorable to any time from "+time.Now().UTC().Add(-13*day-3*time.Hour).Format("2006"))

@@ -385,7 +385,7 @@ var folders = []struct {
 		"internal/pgbouncer", "systemd",
 	}},
 	{"agent/internal/remotectl", []string{
-		"agent/rpc", "agent/source", "internal/remote", "internal/wait", "model",
+		"agent/rpc", "agent/source", "internal/remote", "internal/wait", "model", "render",
 	}},
 	{"agent/internal/secrets", []string{"agent/rpc", "dbhooks", "internal/dbca", "internal/unattended", "internal/wait", "model"}},
 	{"agent", []string{

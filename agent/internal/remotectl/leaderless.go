@@ -1,16 +1,15 @@
 package remotectl
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	"ferryman/internal/remote"
 	"ferryman/internal/wait"
 	"ferryman/model"
+	"ferryman/render"
 )
 
 const (
@@ -30,34 +29,17 @@ func (s *Server) ReportLeaderless(ctx context.Context) {
 		if time.Since(led) < electionTime || time.Now().Before(next) {
 			continue
 		}
-		cluster := s.State().Cluster
-		if cluster == "" {
+		state := s.State()
+		if state.Cluster == "" {
 			continue
 		}
+		local := render.LocalView{Time: time.Now(), Status: s.Status(), State: state}
 		next = time.Now().Add(reportEvery)
 		err := s.API.Exchange(ctx, http.MethodPost, remote.PathLeaderless, 0, remote.Leaderless{
-			Cluster: cluster, Node: s.Node, Seconds: time.Since(led).Seconds(), Databases: describe(s.Status()),
+			Cluster: state.Cluster, Node: s.Node, Seconds: time.Since(led).Seconds(), Databases: local.Brief(),
 		}, nil)
 		if errors.Is(err, model.ErrUnsupported) {
 			next = time.Now().Add(unsupportedRetry)
 		}
 	}
-}
-
-// describe returns a phrase about each of the node's databases.
-func describe(status model.NodeStatus) string {
-	var all []string
-	for _, svc := range status.Services {
-		switch in := svc.Instance; {
-		case !in.Running:
-			all = append(all, svc.Slot+" is not running")
-		case in.Unobservable != "":
-			all = append(all, svc.Slot+" cannot be queried")
-		case in.Writable:
-			all = append(all, svc.Slot+" is writable")
-		default:
-			all = append(all, svc.Slot+" is running as "+cmp.Or(string(in.Role), "a service"))
-		}
-	}
-	return cmp.Or(strings.Join(all, ", "), "it runs no database")
 }

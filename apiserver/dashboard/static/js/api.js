@@ -7,6 +7,7 @@ const REQUEST_TIMEOUT = 10_000;
 /** The server sends its time every five seconds. */
 const SILENCE_LIMIT = 12_000;
 const RETRY_DELAY = 2000;
+const SILENT = "the api-server is not responding";
 
 export class HTTPError extends Error {
   /** @param {number} status @param {string} message */
@@ -16,18 +17,32 @@ export class HTTPError extends Error {
   }
 }
 
-/** @param {string} url @param {RequestInit} [init] */
+/**
+ * Returns the JSON of the response, if it has any. Browsers word their network errors differently,
+ * and none helps an operator.
+ * @param {string} url @param {RequestInit} [init]
+ */
 async function request(url, init) {
-  const response = await fetch(url, { ...init, signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
-  if (!response.ok) {
+  try {
+    const response = await fetch(url, { ...init, redirect: "manual", signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
+    if (response.ok) return response.status === 204 ? undefined : await response.json();
+    // The api-server never redirects these requests, but a proxy does to its sign-in page.
+    if (response.type === "opaqueredirect") throw new HTTPError(401, "the session has ended");
     const plain = response.headers.get("Content-Type")?.startsWith("text/plain");
-    throw new HTTPError(response.status, plain ? (await response.text()).trim() : `HTTP ${response.status}`);
+    throw new HTTPError(response.status, plain ? (await response.text()).trim() : `${SILENT} (HTTP ${response.status})`);
+  } catch (error) {
+    throw error instanceof HTTPError ? error : new Error(SILENT);
   }
-  return response;
 }
 
-/** @returns {Promise<Session>} */
-export const getSession = async () => (await request(`${READ_API}session`)).json();
+/** @param {unknown} error */
+export const isSignedOut = (error) => error instanceof HTTPError && (error.status === 401 || error.status === 403);
+
+/** Only a proxy refuses this request. @returns {Promise<Session>} */
+export const getSession = () => request(`${READ_API}session`).catch((/** @type {Error} */ error) => {
+  if (isSignedOut(error)) return { signedIn: false, method: "proxy" };
+  throw error;
+});
 
 /** @param {string} token */
 export const signIn = (token) => request(`${READ_API}session`, {
@@ -37,11 +52,11 @@ export const signIn = (token) => request(`${READ_API}session`, {
 export const signOut = () => request(`${READ_API}session`, { method: "DELETE" });
 
 /** @param {string} name @returns {Promise<import("./types.js").ClusterPage>} */
-export const getCluster = async (name) => (await request(`api/clusters/${encodeURIComponent(name)}`)).json();
+export const getCluster = (name) => request(`api/clusters/${encodeURIComponent(name)}`);
 
 /** @param {string} name @param {number} minutes @returns {Promise<import("./types.js").History>} */
-export const getHistory = async (name, minutes) =>
-  (await request(`${READ_API}clusters/${encodeURIComponent(name)}/history?range=${minutes}m`)).json();
+export const getHistory = (name, minutes) =>
+  request(`${READ_API}clusters/${encodeURIComponent(name)}/history?range=${minutes}m`);
 
 /**
  * @typedef {object} Listener
@@ -49,6 +64,7 @@ export const getHistory = async (name, minutes) =>
  * @property {(fleet: Fleet) => void} fleet
  * @property {(summary: Summary) => void} cluster
  * @property {(tick: Tick) => void} time
+ * @property {() => void} interrupted is followed by a signed-out session, or by lost
  * @property {() => void} lost
  */
 
@@ -65,17 +81,21 @@ export class Stream {
     this.#listener = listener;
   }
 
-  /** Connects anew. EventSource hides the status code, so the session is checked first. */
-  async open() {
+  /**
+   * Connects again. EventSource hides the status code, so the session is checked first.
+   * @param {boolean} [interrupted] the stream has just ended, as it does at the end of a session
+   */
+  async open(interrupted) {
     this.close();
     const attempt = this.#attempt;
+    if (interrupted) this.#listener.interrupted();
     const session = await getSession().catch(() => undefined);
     if (attempt !== this.#attempt) return;
-    if (!session) return this.#fail();
+    if (!session || (interrupted && session.signedIn)) return this.#fail();
     this.#listener.session(session);
     if (!session.signedIn) return;
     this.#source = new EventSource(`${READ_API}stream`);
-    this.#source.onerror = () => this.#fail();
+    this.#source.onerror = () => this.open(true);
     for (const name of /** @type {const} */ (["fleet", "cluster", "time"])) {
       this.#source.addEventListener(name, (event) => {
         this.#expectMessage();

@@ -42,7 +42,11 @@ const hear = (time) => (state.heard = { server: Date.parse(time), local: Date.no
 const stream = new api.Stream({
   session(session) {
     state.session = session;
-    if (!session.signedIn) state.fleet = state.page = state.history = undefined;
+    if (!session.signedIn) {
+      state.fleet = state.page = state.history = undefined;
+      state.connection = "connecting";
+      state.pageError = "";
+    }
     redraw();
   },
   fleet(fleet) {
@@ -71,6 +75,10 @@ const stream = new api.Stream({
     const interval = state.minutes > 60 ? 60_000 : 0;
     if (!state.history || now() - Date.parse(state.history.to) >= interval) loadHistory();
   },
+  interrupted() {
+    if (state.connection === "live") state.connection = "connecting";
+    redraw();
+  },
   lost() {
     state.connection = "lost";
     redraw();
@@ -82,6 +90,7 @@ const loadPage = api.coalesce(async () => {
   if (!name || !state.session?.signedIn) return;
   const result = await api.getCluster(name).catch((/** @type {Error} */ error) => error);
   if (name !== state.name || !state.session.signedIn) return;
+  if (api.isSignedOut(result)) return stream.open(true);
   state.pageError = result instanceof Error ? result.message : "";
   if (!(result instanceof Error)) state.page = result;
   else if (result instanceof api.HTTPError && result.status === 404) state.page = undefined;
@@ -140,7 +149,7 @@ function topBar() {
   const { session, connection } = state;
   const label = { connecting: "Connecting", live: "Live", lost: "Disconnected" }[connection];
   return h("header", { class: "top" },
-    h("a", { class: "brand", href: "#/" }, h("img", { src: "logo.svg", alt: "" }), "Ferryman"),
+    h("a", { class: "brand", href: "#/", "aria-label": "Ferryman" }, h("img", { src: "logo.svg", alt: "" }), h("span", null, "Ferryman")),
     h("nav", { "aria-label": "Breadcrumb" },
       state.name && [h("a", { href: "#/" }, "Clusters"), h("span", { "aria-current": "page" }, state.name)]),
     session?.signedIn !== false && h("span", { id: "connection", class: connection, role: "status" }, label),

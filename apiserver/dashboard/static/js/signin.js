@@ -7,7 +7,8 @@ import { banner, prose } from "./ui.js";
 
 /** @type {Record<string, string>} */
 const WITHOUT_TOKEN = {
-  proxy: "This api-server admits viewers through an authenticating proxy. Open the proxy's address instead.",
+  proxy: "This api-server admits viewers through an authenticating proxy. Open the proxy's address, or " +
+    "reload this page if the session has ended.",
   none: "This api-server admits no viewers. Set `viewer.token_file` in its configuration.",
 };
 

@@ -40,7 +40,8 @@ function timeline(t, now, stale) {
       h("h3", null, capitalize(t.kind), t.from && ` from ${t.from}`, t.to && ` to ${t.to}`),
       pill(t.outcome.tone ?? "muted", capitalize(t.outcome.text))),
     h("p", { class: "text muted", title: timestamp(start) },
-      `Began ${ago(new Date(start).toISOString(), now)}`, t.ended && `, took ${duration(end - start)}`),
+      `Began ${ago(new Date(start).toISOString(), now)}`, t.ended && `, took ${duration(end - start)}`,
+      t.downtimeSeconds && `, write downtime ${duration(1000 * t.downtimeSeconds)}`),
     h("div", { class: "phases", "aria-hidden": "true" }, phases.map(({ step, ms }) => ms > 0 &&
       h("i", { class: step.label.tone, style: { flexGrow: `${ms}` }, title: `${step.label.text}: ${duration(ms)}` }))),
     h("ol", null, t.steps.map((step, i) =>

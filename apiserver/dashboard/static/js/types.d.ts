@@ -164,6 +164,7 @@ export interface Outage {
   status: string;
   code: string;
   reason?: string;
+  orEarlier?: boolean;
 }
 
 export interface Overview {
@@ -279,6 +280,7 @@ export interface Timeline {
   outcome: Cell;
   ended?: string;
   steps: TimelineStep[];
+  downtimeSeconds?: number;
 }
 
 export interface TimelineStep {

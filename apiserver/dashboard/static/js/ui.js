@@ -81,7 +81,11 @@ export const clusterLink = (name) => `#/clusters/${encodeURIComponent(name)}`;
  * Returns what may still be said of a cluster whose summary is out of date.
  * @param {Summary} s @returns {Summary}
  */
-export const asStale = (s) => ({ ...s, health: "stale", problems: [], writes: { status: "unknown" } });
+export const asStale = (s) => ({
+  ...s, health: "stale", writes: { status: "unknown" },
+  problems: (s.problems ?? []).filter((p) => p.health !== "busy").map((p) =>
+    ({ ...p, health: "stale", text: p.health === "stale" ? p.text : `last reported: ${p.text}` })),
+});
 
 /** @type {Record<string, Cell>} */
 const WRITES = {
