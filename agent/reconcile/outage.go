@@ -14,6 +14,10 @@ import (
 // normal switchover finishes sooner, and so is not prolonged by an extra commit.
 const recordOutageAfter = 2 * time.Second
 
+// firstWritesWithin is the time after the choice of the first primary in which an outage is taken
+// for the rest of the bootstrap.
+const firstWritesWithin = 5 * time.Second
+
 // outageTracker remembers since when clients have been unable to write.
 type outageTracker struct {
 	last model.Writes
@@ -106,7 +110,9 @@ func (o *outageTracker) finished(s model.State, now time.Time) (ended []model.Ou
 	record(o.last)
 	o.periods = slices.DeleteFunc(o.periods, func(p model.Outage) bool {
 		brief := p.Status == model.WritesUnknown && p.To.Sub(p.From) < recordOutageAfter
-		return !p.To.IsZero() && (brief || !p.To.After(until) || !p.To.After(p.From))
+		// Leadership moves when the first replica joins, so this leader may not have seen forming.
+		bootstrap := s.Primary.Epoch == 1 && p.From.Sub(s.Primary.Since) < firstWritesWithin
+		return !p.To.IsZero() && (brief || bootstrap || !p.To.After(until) || !p.To.After(p.From))
 	})
 	return slices.DeleteFunc(slices.Clone(o.periods), func(p model.Outage) bool { return p.To.IsZero() })
 }

@@ -63,11 +63,12 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 		{name: "no node knows the beginning", seen: "ddw", want: "unavailable 30-32 or earlier"},
 		{name: "an earlier leader saw the beginning", seen: "ww", want: "unavailable 5-30",
 			recorded: &model.Writes{Status: model.WritesUnavailable, Since: at(5)}},
+		{name: "an earlier leader saw the bootstrap", seen: "dw", recorded: &model.Writes{Status: model.WritesUnavailable, Since: at(-60)}},
 		{name: "unknown in between", seen: "wddd??ddw", want: "unavailable 31-34, unavailable 34-38"},
 	} {
 		s := model.State{Cluster: "c", Format: state.Format, Outage: tt.recorded,
 			Members:  map[model.NodeID]model.Member{"n1": {}, "n2": {}},
-			Primary:  model.Primary{Node: "n1", Epoch: 1, Lease: &model.Lease{Enforced: true, Longest: 1}},
+			Primary:  model.Primary{Node: "n1", Epoch: 1, Since: at(-60), Lease: &model.Lease{Enforced: true, Longest: 1}},
 			Complete: map[model.Part]model.Goal{model.PartDatabase: {}}}
 		var leader outageTracker
 		for i, c := range tt.seen {

@@ -69,7 +69,7 @@ func RecordReport(outages []Outage, r model.Report) []Outage {
 		outages = insert(outages, measured)
 	}
 	for i := len(outages) - 1; i > 0; i-- {
-		// A new leader may find the rest of an outage that was too brief for the last one to record.
+		// A new leader may find the rest of an outage that the last one had not recorded yet.
 		if o, before := outages[i], &outages[i-1]; o.OrEarlier && !o.To.IsZero() && o.Status == model.WritesUnavailable &&
 			before.Status == o.Status && o.From.Sub(before.To) < leaderChange {
 			before.To, outages = o.To, slices.Delete(outages, i, i+1)

@@ -82,6 +82,7 @@ func TestRealClusterIncidents(t *testing.T) {
 
 	t.Log("a host is replaced")
 	_, replicas := roles()
+	b.awaitDowntime(time.Time{}, 0, 0) // the bootstrap is none
 	must(t, c.Request(t.Context(), model.Request{Kind: model.RequestLeave, Node: replicas[0], By: "a test"}))
 	b.awaitTrue(fmt.Sprintf(`!$('.box[data-node=%q]')`, replicas[0]))
 
