@@ -2,6 +2,7 @@ package redis
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -91,8 +92,13 @@ func (e *Engine) LastError(output string) string { return e.log.LastError(output
 
 // Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
 // rotated password, renews the certificate, and looks for changed settings and an invalid
-// configuration.
-func (e *Engine) Tend(ctx context.Context) error { return e.drift.Tend(ctx, e.monitor.Last) }
+// configuration. It also repeats a failed snapshot.
+func (e *Engine) Tend(ctx context.Context) (err error) {
+	if last := e.monitor.Last(); last.Epoch > 0 && last.Refuses != "" {
+		err = e.persistence.RetrySnapshot(ctx)
+	}
+	return errors.Join(err, e.drift.Tend(ctx, e.monitor.Last))
+}
 
 var ops = []model.Op{
 	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,

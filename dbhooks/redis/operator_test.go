@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	goredis "github.com/redis/go-redis/v9"
@@ -15,6 +16,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
 	"ferryman/internal/host/port"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -298,6 +300,57 @@ func TestStatusAgreesWithAClientAboutWrites(t *testing.T) {
 			t.Errorf("%s: got %+v, %v; want a healthy primary with %q in ReadOnly", tt.settings, in, err, tt.want)
 		}
 	}
+}
+
+func TestPrimaryWarnsBeforeMaxmemory(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	primary.command("CONFIG SET maxmemory 100mb")
+	primary.warns("")
+	for i := range 36 { // the allocator gives each of them 2.5 MiB
+		primary.command(fmt.Sprintf("SETRANGE key%d 2600000 x", i))
+	}
+	primary.warns("90% of maxmemory")
+	primary.command("CONFIG SET maxmemory-policy allkeys-lru")
+	primary.warns("")
+}
+
+func TestKilledSnapshotIsRepeated(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	refuses := func(want bool) (in model.Instance) {
+		t.Helper()
+		err := dbhooks.Poll(timeout(t), func(ctx context.Context) (_ bool, _ string, err error) {
+			in, err = primary.Status(ctx)
+			return (in.Refuses != "") == want, in.Refuses, err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return in
+	}
+	if err := primary.admin.ConfigSet(t.Context(), "save", "3600 1").Err(); err != nil {
+		t.Fatal(err)
+	}
+	primary.command("SET a b")
+	primary.command("CONFIG SET rdb-key-save-delay 60000000")
+	err := dbhooks.Poll(timeout(t), func(ctx context.Context) (bool, string, error) {
+		return primary.admin.BgSave(ctx).Err() == nil, "another child is running", nil
+	})
+	children, failed := proc.Children(refuses(false).PID)
+	if err != nil || len(children) != 1 {
+		t.Fatal(err, children, failed)
+	}
+	if err := syscall.Kill(children[0], syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	primary.command("CONFIG SET rdb-key-save-delay 0")
+	if in := refuses(true); strings.Contains(in.Refuses, "disk space") {
+		t.Errorf("got %q, although the disk has space", in.Refuses)
+	}
+	primary.tend()
+	refuses(false)
+	primary.command("SET a c")
 }
 
 func TestSwitchoverIsBlockedIfCandidateWouldServeWorse(t *testing.T) {

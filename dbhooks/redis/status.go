@@ -167,7 +167,7 @@ func (m *monitor) statusPrimary(ctx context.Context, db *local.Conn, st datadir.
 			return err
 		}
 	}
-	out.Warnings = slices.Concat(out.Warnings, m.replication.OverrunWarnings(ctx, db, in),
+	out.Warnings = slices.Concat(out.Warnings, in.MemoryWarnings(), m.replication.OverrunWarnings(ctx, db, in),
 		m.replication.OutsideWarnings(out.Replicas))
 	if out.Writable && m.dir.AOF.IsWritingInitial(in) {
 		out.Blockers = append(out.Blockers, "Redis "+aof.WritingInitial)

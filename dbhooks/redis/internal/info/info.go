@@ -141,17 +141,32 @@ func (in Fields) KeyCounts() map[string]string {
 	return counts
 }
 
+// memoryShare returns the used share of maxmemory, or zero if there is no limit or the server can
+// evict keys.
+func (in Fields) memoryShare() float64 {
+	limit, policy := in.Number("maxmemory"), in["maxmemory_policy"]
+	if limit == 0 || strings.HasPrefix(policy, "allkeys-") && in.HasData() || strings.HasPrefix(policy, "volatile-") && in.HasExpiringKeys() {
+		return 0
+	}
+	return (float64(in.Number("used_memory")) - float64(in.Number("mem_not_counted_for_evict"))) / float64(limit)
+}
+
 // OutOfMemory returns why the server, as a primary, rejects writes with OOM, or "".
 func (in Fields) OutOfMemory() string {
-	limit, policy := in.Number("maxmemory"), in["maxmemory_policy"]
-	if limit == 0 || in.Number("used_memory") <= limit+in.Number("mem_not_counted_for_evict") {
+	if in.memoryShare() <= 1 {
 		return ""
 	}
-	if strings.HasPrefix(policy, "allkeys-") && in.HasData() || strings.HasPrefix(policy, "volatile-") && in.HasExpiringKeys() {
-		return "" // it can evict keys
-	}
 	return fmt.Sprintf("memory use exceeds maxmemory (%s) and %s frees nothing (OOM); raise maxmemory or "+
-		"delete keys", in["maxmemory_human"], policy)
+		"delete keys", in["maxmemory_human"], in["maxmemory_policy"])
+}
+
+// MemoryWarnings returns a warning if a primary is close to OutOfMemory.
+func (in Fields) MemoryWarnings() []string {
+	if share := in.memoryShare(); share < 0.9 || share > 1 {
+		return nil
+	}
+	return []string{fmt.Sprintf("over 90%% of maxmemory (%s) is in use and %s frees nothing, so writes will fail "+
+		"at the limit; raise maxmemory or delete keys", in["maxmemory_human"], in["maxmemory_policy"])}
 }
 
 // LacksReplicas returns why a primary with min-replicas-to-write at needed rejects writes with

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/internal/locked"
 	"ferryman/dbhooks/redis/internal/aof"
 	"ferryman/dbhooks/redis/internal/datadir"
 	"ferryman/dbhooks/redis/internal/info"
@@ -27,6 +28,8 @@ type Manager struct {
 	mu       sync.Mutex
 	closed   string // run ID of the process that was prepared for a stop at closedAt
 	closedAt time.Time
+
+	retry locked.Value[snapshotRetry]
 }
 
 func New(cfg dbhooks.Config, dir *datadir.Dir, server *local.Server, config *serverconf.Manager) *Manager {
@@ -117,6 +120,7 @@ func (m *Manager) Refuses(ctx context.Context, db *local.Conn, in info.Fields) (
 		return "the AOF cannot be written; check for free disk space in " + m.cfg.Dir, nil
 	}
 	if in["rdb_last_bgsave_status"] != "err" {
+		m.retry.Store(snapshotRetry{})
 		return "", nil
 	}
 	v, err := db.ConfigGet(ctx, "stop-writes-on-bgsave-error").Result()
@@ -127,7 +131,11 @@ func (m *Manager) Refuses(ctx context.Context, db *local.Conn, in info.Fields) (
 	if err != nil || v["save"] == "" {
 		return "", err
 	}
-	return "the last RDB snapshot failed and stop-writes-on-bgsave-error is on; check for free disk space in " + m.cfg.Dir, nil
+	const why = "the last RDB snapshot failed and stop-writes-on-bgsave-error is on; "
+	if m.lacksSnapshotSpace() {
+		return why + "free up disk space in " + m.cfg.Dir, nil
+	}
+	return why + "the agent will retry it; see the Redis log for the cause, and the kernel log for an OOM kill", nil
 }
 
 // Work returns the progress of a long-running task that others may be waiting for, or nil.

@@ -7,11 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/local"
+	"ferryman/internal/host/hostfs"
+	"ferryman/model"
 )
 
 // SaveSnapshot saves an RDB snapshot and waits until it is complete.
@@ -61,6 +64,37 @@ func (m *Manager) SaveSnapshot(ctx context.Context, db *local.Conn) error {
 		}
 		return false, what, err
 	})
+}
+
+// snapshotRetry spaces out the attempts to repeat a failed snapshot, each of which forks Redis.
+type snapshotRetry struct {
+	next  time.Time
+	pause time.Duration
+}
+
+// RetrySnapshot starts a snapshot if the failure of the last one makes the server reject writes.
+// Redis itself waits for a save point, which a server without writes may never reach.
+func (m *Manager) RetrySnapshot(ctx context.Context) error {
+	last := m.retry.Load()
+	if time.Now().Before(last.next) || m.lacksSnapshotSpace() { // it would fill the disk under the AOF
+		return nil
+	}
+	return m.server.WhileRunning(ctx, func(db *local.Conn, in info.Fields) error {
+		busy := in["rdb_bgsave_in_progress"] != "0" || in["aof_rewrite_in_progress"] != "0" || in.Loading() ||
+			in["master_sync_in_progress"] == "1" || m.stops(in)
+		if in["rdb_last_bgsave_status"] != "err" || busy {
+			return nil
+		}
+		pause := min(max(2*last.pause, 5*time.Second), 5*time.Minute)
+		m.retry.Store(snapshotRetry{time.Now().Add(pause), pause})
+		return db.Do(ctx, "bgsave").Err()
+	})
+}
+
+// lacksSnapshotSpace reports whether the disk has no space for another snapshot like the last one.
+func (m *Manager) lacksSnapshotSpace() bool {
+	free, _, err := hostfs.Space(m.cfg.Dir)
+	return err == nil && model.Bytes(free) < m.dir.SizeOf(conf.RDBName)+model.FullDisk
 }
 
 // Preserve preserves data that the source may lack and returns their path. The original files stay
