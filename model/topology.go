@@ -216,3 +216,8 @@ type NodeDetail struct {
 	MemoryUsed  Bytes `json:"memoryUsed,omitempty"`
 	MemoryTotal Bytes `json:"memoryTotal,omitempty"`
 }
+
+// MemoryIsShort reports whether over 85% of the memory for the data is in use. d may be nil.
+func (d *NodeDetail) MemoryIsShort() bool {
+	return d != nil && d.MemoryTotal > 0 && d.MemoryUsed > d.MemoryTotal/100*85
+}

@@ -133,6 +133,10 @@ func DetailWarnings(d *model.Detail, now time.Time) (all []string) {
 		add("only %s of %s is free in %s; free some space, because the database stops when its disk is full",
 			d.Disk.Free.Human(), d.Disk.Size.Human(), d.Disk.Path)
 	}
+	if d.Node.MemoryIsShort() {
+		add("over 85%% of DataMemory (%s) is in use, and inserts fail before it reaches 100%%; raise DataMemory, "+
+			"add a node group or delete rows", d.Node.MemoryTotal.Human())
+	}
 	if d.HeldBy != "" {
 		add("queries on this replica are delaying the replay of %s of WAL; the oldest is %s (see pg_stat_activity)",
 			model.Bytes(d.Received-d.Replayed).Human(), d.HeldBy)

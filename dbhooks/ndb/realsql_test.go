@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/datanode"
 	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/option"
 	"ferryman/dbhooks/ndb/internal/sqlnode"
@@ -286,6 +287,14 @@ func TestRealFullTable(t *testing.T) {
 	}
 	if got := readOnly(); !strings.Contains(got, "table is full") {
 		t.Errorf("inserts fail, but the status says %q", got)
+	}
+	data := c.nodes[1].Engine.(*dataNode)
+	data.Seen.Update(func(m *datanode.Measurements) { m.Asked = time.Time{} })
+	must(t, data.Tend(t.Context()))
+	if d := c.status(1).Detail.Node; !d.MemoryIsShort() {
+		t.Errorf("inserts fail without a warning, at %s of %s", d.MemoryUsed.Human(), d.MemoryTotal.Human())
+	} else {
+		t.Logf("inserts fail at %s of %s", d.MemoryUsed.Human(), d.MemoryTotal.Human())
 	}
 	c.exec("DROP TABLE shop.big")
 	c.awaitStatus(sqlID, func(model.Instance) bool { return readOnly() == "" })
