@@ -1,7 +1,9 @@
 package model
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -100,3 +102,24 @@ func (r *SlotRecord) RecentGaps(now time.Time) []SlotGap {
 
 // String returns the gap as a sentence with its remedy.
 func (g SlotGap) String() string { return "logical replication slot " + g.Slot + " " + g.Reason }
+
+// MergeGaps returns gaps for display. Those with the same reason become one that names all of their
+// slots, so that a hundred of them displace nothing else.
+func MergeGaps(gaps []SlotGap) (all []SlotGap) {
+	const perSentence = 50
+	for len(gaps) > 0 {
+		first, others := gaps[0], []string(nil)
+		gaps = slices.DeleteFunc(slices.Clone(gaps[1:]), func(g SlotGap) bool {
+			alike := g.Reason == first.Reason && g.At.Equal(first.At) && len(others) < perSentence-1
+			if alike {
+				others = append(others, g.Slot)
+			}
+			return alike
+		})
+		if len(others) > 0 {
+			first.Reason += fmt.Sprintf("; the same applies to %d more: %s", len(others), strings.Join(others, ", "))
+		}
+		all = append(all, first)
+	}
+	return all
+}

@@ -274,7 +274,7 @@ func (r report) attention(p *page) {
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
 	}
-	for _, gap := range r.State.Slots.RecentGaps(r.Time) {
+	for _, gap := range model.MergeGaps(r.State.Slots.RecentGaps(r.Time)) {
 		add(red, "slot", gap.String()+" ("+r.ago(gap.At)+" ago)")
 	}
 	var missing []string

@@ -1,6 +1,9 @@
 package state_test
 
 import (
+	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -58,5 +61,31 @@ func TestOutageWithUnknownStartReportsAMinimumDuration(t *testing.T) {
 	began, ended := s.Events[len(s.Events)-2].Text, s.Events[len(s.Events)-1].Text
 	if !strings.Contains(began, "UTC or earlier: ") || !strings.HasSuffix(ended, "after at least 5s") {
 		t.Errorf("got %q and %q", began, ended)
+	}
+}
+
+func TestEventsNameEveryLostSlot(t *testing.T) {
+	t.Parallel()
+	for _, atOnce := range []int{1, 110} {
+		s := running(t)
+		s.Format = state.Format
+		var gaps []model.SlotGap
+		for i := range 110 {
+			gaps = append(gaps, model.SlotGap{Slot: fmt.Sprint("cdc_", i), Reason: "was lost"})
+		}
+		before := len(s.Events)
+		for batch := range slices.Chunk(gaps, atOnce) {
+			record := &model.SlotRecord{Epoch: s.Primary.Epoch, Gaps: batch}
+			var err error
+			s, _, err = state.Apply(s, command{At: s.Events[0].Time,
+				Transitions: []model.Transition{{Kind: model.TransitionSlots, Slots: record}}})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		named := regexp.MustCompile(`cdc_\d+`).FindAllString(fmt.Sprint(s.Events), -1)
+		if len(named) != len(gaps) || atOnce > 1 && (len(s.Events)-before > 3 || len(s.Slots.Gaps) != len(gaps)) {
+			t.Errorf("%d at once: %d events name %d slots, and the state has %d", atOnce, len(s.Events)-before, len(named), len(s.Slots.Gaps))
+		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"ferryman/model"
 )
 
-// keepGaps is how many slots' gaps the state retains.
+// keepGaps is how many slots' gaps the state retains, unless more arise at once.
 const keepGaps = 100
 
 // RecordSlots stores the primary's logical replication slots, and reports each new gap.
@@ -25,9 +25,15 @@ func RecordSlots(tx *txn.Tx, t model.Transition) error {
 	for _, gap := range t.Slots.Gaps {
 		gap.At = tx.At
 		record.Gaps = append(slices.DeleteFunc(record.Gaps, func(old model.SlotGap) bool { return old.Slot == gap.Slot }), gap)
+	}
+	reported, keep := t.Slots.Gaps, keepGaps
+	if tx.State.Format >= model.FormatSafeDefaults {
+		reported, keep = model.MergeGaps(reported), max(keep, len(reported))
+	}
+	for _, gap := range reported {
 		tx.Event("database", model.EventSlotGap, record.Node, 0, true, "%s", gap)
 	}
-	record.Gaps = record.Gaps[max(0, len(record.Gaps)-keepGaps):]
+	record.Gaps = record.Gaps[max(0, len(record.Gaps)-keep):]
 	tx.State.Slots = &record
 	return nil
 }

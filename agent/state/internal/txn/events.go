@@ -3,6 +3,7 @@ package txn
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -77,15 +78,23 @@ func (tx *Tx) lastRepeat(events []model.Event, e model.Event, window time.Durati
 	return -1
 }
 
+// objectName matches a name such as that of slot cdc_17. A long hexadecimal ID matches hexID too.
+var (
+	objectName = regexp.MustCompile(`^[a-z_][a-z0-9_]*$`)
+	hexID      = regexp.MustCompile(`^[0-9a-f]{7,}$`)
+)
+
 // pattern returns the words of text without those that vary between repeats: attempt numbers,
-// times, process IDs and positions. Node names are kept.
+// times, process IDs and positions. The names of nodes and other objects are kept.
 func (tx *Tx) pattern(text string) []string {
 	return slices.DeleteFunc(strings.Fields(model.Brief(text)), func(word string) bool {
 		if !strings.ContainsFunc(word, unicode.IsDigit) {
 			return false
 		}
-		_, isNode := tx.State.Member(strings.TrimFunc(word, unicode.IsPunct))
-		return !isNode
+		word = strings.TrimFunc(word, unicode.IsPunct)
+		_, isNode := tx.State.Member(word)
+		isObject := tx.State.Format >= model.FormatSafeDefaults && objectName.MatchString(word) && !hexID.MatchString(word)
+		return !isNode && !isObject
 	})
 }
 
