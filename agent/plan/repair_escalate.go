@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman/agent/plan/internal/disruption"
@@ -116,7 +117,7 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	switch {
 	case max(tried.Clones, tried.RecentClones) >= disruption.MaxClones:
 		limit = fmt.Sprintf("re-cloning the replica %d times has not fixed it", disruption.MaxClones)
-	case clone.Args.Force && preserved >= disruption.MaxClones:
+	case preserved >= disruption.MaxClones && (clone.Args.Force || r.lacksSpaceToPreserve()):
 		limit = fmt.Sprintf("it already has %d old data directories preserved from earlier clones", preserved)
 		fix = removePreserved(r.n.Name())
 	default:
@@ -124,6 +125,14 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	}
 	return next, wait("repair-exhausted", r.n.ID(), "the replica %s will not be cloned again because %s%s", r.n.Name(), limit, r.diagnosis()).
 		With(fix.Then(reinit(r.c, r.n.ID(), "")))
+}
+
+// lacksSpaceToPreserve reports whether another directory like the largest preserved one would leave
+// the disk short of space. Clones that work are not limited otherwise.
+func (r failingReplica) lacksSpaceToPreserve() bool {
+	return r.svc.Disk != nil && slices.ContainsFunc(r.svc.LastKnown().SetAside, func(a model.Aside) bool {
+		return model.Disk{Free: r.svc.Disk.Free - a.Bytes, Size: r.svc.Disk.Size}.Short()
+	})
 }
 
 func (r failingReplica) restart() upgrade.Next {

@@ -24,6 +24,12 @@ func TestRepairTriesStrongerRemediesOnAFailingReplica(t *testing.T) {
 	}
 	rewinds := func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpRewind} }
 	cloned := func(x *sit) *sit { return x.did(model.OpClone, "n2", earlier) }
+	preserving := func(x *sit, clones int) *sit {
+		for range clones {
+			x.did(model.OpClone, "n2", func(st *step) { earlier(st); st.Outcome.Result.SetAside = "/old" })
+		}
+		return x
+	}
 	failedClones := func(took time.Duration) *sit {
 		x := stuck().instance("n2", func(in *instance) { in.Initialised = false })
 		for range 3 {
@@ -59,6 +65,12 @@ func TestRepairTriesStrongerRemediesOnAFailingReplica(t *testing.T) {
 		{"clones that fail immediately are retried", failedClones(time.Second), clone, ""},
 		{"retries stop after three long-running clones have failed", failedClones(time.Hour), "", "repair-exhausted"},
 		{"a successful clone resets the limit on failed clones", cloned(failedClones(time.Hour)), clone, ""},
+		{"clones that worked do not count", preserving(damaged(stuck()), 3).down("n2", time.Minute).did(model.OpPromote, "n1", earlier), clone, ""},
+		{"a clone that worked is not followed by a forced one", cloned(damaged(stuck())).down("n2", time.Minute), clone, ""},
+		{"a replica that keeps diverging by itself is given up", preserving(damaged(stuck()), 3).down("n2", time.Minute), follow, "repair-exhausted"},
+		{"preserved directories must not fill the disk", damaged(stuck()).service("n2", func(s *model.ServiceStatus) {
+			s.Disk, s.Instance.SetAside = &model.Disk{Free: 25, Size: 100}, []model.Aside{{Bytes: 20}, {}, {}}
+		}), follow, "repair-exhausted"},
 		{"no fourth clone is made", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
 		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]model.Aside, 3) }), "start n2", "repair-exhausted"},
 	})

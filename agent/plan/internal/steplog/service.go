@@ -193,7 +193,7 @@ func (l Log) ForcedCloneJustFailed(node model.NodeID, service string) bool {
 
 // Remedies summarizes what has been tried on a replica under the current primary.
 type Remedies struct {
-	// Since the replica last connected to the primary:
+	// Since the replica last connected to the primary, or the primary was restarted:
 	Rewinds, Clones int // successful ones
 	RewindFailed    bool
 	Starts          int // since the last successful rewind or clone, if that is later
@@ -201,7 +201,7 @@ type Remedies struct {
 	Follows      int // during the current outage
 	LastFollow   *model.Outcome
 	Restarted    bool // during the current outage, or recently
-	RecentClones int  // that preserved a data directory
+	RecentClones int  // that preserved a data directory, since the primary was restarted
 	Busy         bool // a step is open
 }
 
@@ -210,6 +210,9 @@ type Remedies struct {
 func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter time.Time) (r Remedies) {
 	for i := range l.state.Steps {
 		st := &l.state.Steps[i]
+		if st.Op == model.OpPromote && st.Outcome.Done() { // a new divergence is then no fault of the repair
+			r.Rewinds, r.Clones, r.Starts, r.RecentClones = 0, 0, 0, 0
+		}
 		if st.Node != node || st.Service != service {
 			continue
 		}
@@ -239,7 +242,9 @@ func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter 
 		case st.Op == model.OpRewind:
 			r.Rewinds, r.Starts, r.Follows = r.Rewinds+1, 0, 0
 		case st.Op == model.OpClone && o.Done():
-			r.Clones, r.Starts, r.Follows = r.Clones+1, 0, 0
+			if r.Clones, r.Starts, r.Follows = r.Clones+1, 0, 0; o.Ended.Before(downSince) {
+				r.Rewinds, r.Clones, r.RewindFailed = 0, 0, false // it has connected without a follow step
+			}
 			if recent && o.Result.SetAside != "" {
 				r.RecentClones++
 			}
