@@ -38,9 +38,11 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.transition(model.Transition{Kind: model.TransitionLease, Node: n.ID(), Lease: &offer})
 	default:
 		if voters < 3 {
-			p.add(wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
-				"fenced and no failover will be possible",
-				facts.Count(voters, "voter"), n.Name()).With(addVoter))
+			risk := "no replica can take over automatically if the host of the primary " + n.Name() + " fails"
+			if lease.Enforced && (voters > 1 || n.Suffrage != model.Voter) { // its lease depends on another node
+				risk = "if a voter fails, the primary " + n.Name() + " may be fenced, and no failover will be possible"
+			}
+			p.add(wait("two-voters", n.ID(), "Raft has only %s: %s", facts.Count(voters, "voter"), risk).With(addVoter))
 		}
 		updateLease(c, p, n, *lease)
 		moveLeaderOffPrimary(c, p, n)

@@ -70,16 +70,6 @@ func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 	agents := func(x *sit) *sit {
 		return x.rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 })
 	}
-	voters := func(x *sit, names ...string) *sit {
-		for name := range x.v.Raft {
-			x.v.Raft[name] = model.Nonvoter
-		}
-		for _, name := range names {
-			x.v.Raft[model.NodeID(name)] = model.Voter
-		}
-		x.v.Limits.MaxVoters = 0 // prevents new votes during the test
-		return x
-	}
 	bare := calm(3).lease(5*second, 5*second, true)
 	bare.s.Accepted = nil
 	t.Run("activation", func(t *testing.T) {
@@ -226,4 +216,29 @@ func TestPostponedFailoverNamesItsCommandAndCost(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestOnlyAPrimaryThatDependsOnAnotherVoterIsWarnedOfAFence(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		x      *sit
+		fenced bool
+	}{{voters(watched(2), "n1"), false}, {voters(watched(2), "n2"), true}, {voters(watched(2), "n1", "n2"), true}} {
+		got := waits(plan.Next(tt.x.s, tt.x.v, t0))
+		if !strings.Contains(got, "Raft has only") || strings.Contains(got, "fenced") != tt.fenced {
+			t.Errorf("with the voters %v: got %q", tt.x.v.Raft, got)
+		}
+	}
+}
+
+// voters makes the named nodes the only Raft voters.
+func voters(x *sit, names ...string) *sit {
+	for name := range x.v.Raft {
+		x.v.Raft[name] = model.Nonvoter
+	}
+	for _, name := range names {
+		x.v.Raft[model.NodeID(name)] = model.Voter
+	}
+	x.v.Limits.MaxVoters = 0 // prevents new votes during the test
+	return x
 }
