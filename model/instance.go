@@ -150,6 +150,9 @@ type Instance struct {
 	// CommitsStalled reports that commits have made no progress for several seconds, although the
 	// instance accepts them. It causes no repair or failover.
 	CommitsStalled bool `json:"commitsStalled,omitempty"`
+	// CommitDelay is how long commits keep waiting for synchronous replicas, if that is a second or
+	// more. It causes no repair or failover.
+	CommitDelay Duration `json:"commitDelay,omitempty"`
 	// Unsaved is why recently acknowledged writes might not survive a power failure although they
 	// should. OpConfigure fixes that, unless Work shows that a fix is under way.
 	Unsaved string `json:"unsaved,omitempty"`
@@ -175,8 +178,8 @@ type Instance struct {
 	// Damaged is why a part of this instance's data is missing, with the remedy. Ferryman plans no
 	// restart, backup or clone of it. A replica also reports this as Incompatible.
 	Damaged string `json:"damaged,omitempty"`
-	// DiskFailed reports that the disk hangs or rejects writes, so that the server can be neither
-	// stopped nor restarted.
+	// DiskFailed reports that the disk hangs, rejects writes or denies the server its files, so
+	// that the server can be neither stopped nor restarted.
 	DiskFailed bool `json:"diskFailed,omitempty"`
 	// Unreplicated lists what only this primary has, so that a switchover would lose it and a clean
 	// restart would not. Each entry is a noun phrase: "logical replication slot cdc".

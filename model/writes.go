@@ -22,6 +22,9 @@ const CodeReadOnlyDefault = "read-only-default"
 // ones. See Instance.Saturated.
 const CodeSaturated = "no-new-sessions"
 
+// CodeSlowCommits is the Writes.Code of a primary with an Instance.CommitDelay.
+const CodeSlowCommits = "slow-commits"
+
 // Writes says whether clients can write and, if not, since when and why.
 type Writes struct {
 	Status WriteStatus `json:"status"`
@@ -39,5 +42,6 @@ type Writes struct {
 // CanCommit reports whether the database is able to commit, even if its settings or its load keep
 // some clients from doing so.
 func (w Writes) CanCommit() bool {
-	return w.Status == WritesAvailable || w.Code == CodeReadOnlyDefault || w.Code == CodeSaturated
+	return w.Status == WritesAvailable || w.Code == CodeReadOnlyDefault || w.Code == CodeSaturated ||
+		w.Code == CodeSlowCommits
 }

@@ -102,7 +102,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 	case next.Switchover:
 		switchOverForRepair(c, p, n, goal.Target)
 	case next.Wait != "":
-		if next.Code == "no-answer" && svc.Launched.Equal(model.Target{}) {
+		if next.Code == "no-answer" && svc.Launched.Equal(model.Target{}) && !svc.LastKnown().DiskFailed {
 			next.Remedy = remedy.OnHost(n.Name(), "setup").To("see why the agent cannot connect").
 				If("the database was started before the agent was installed")
 		}

@@ -130,7 +130,7 @@ func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 	n := newInstance(t, server(t), nil).bootstrap()
 	admin := n.openSession("postgres")
 	admin("set default_transaction_read_only = off")
-	for _, scope := range []string{"system", "role all"} {
+	for _, scope := range []string{"system", "role all", "database postgres"} {
 		admin("alter " + scope + " set default_transaction_read_only = on")
 		admin("select pg_reload_conf()")
 		in := n.untilWithUpkeep(scope, warnsOf("default_transaction_read_only is on"))

@@ -15,7 +15,7 @@ var Slot = replslot.Name
 
 // Due makes the next round of upkeep run its periodic tasks.
 func (e *Engine) Due() {
-	e.upkeep.surveyed, e.upkeep.audited = time.Time{}, time.Time{}
+	e.upkeep.surveyed, e.upkeep.audited, e.upkeep.counted = time.Time{}, time.Time{}, time.Time{}
 	e.slots.MakeDue()
 	e.dialer.ResetUpkeep()
 }

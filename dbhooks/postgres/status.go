@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -38,6 +36,13 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	} else if err != nil || u.Holds() { // a server that runs now admits no clients
 		out.Initialised, out.Reason = true, "PostgreSQL is stopped for a major upgrade"
 		return out, err
+	}
+	if st.Epoch > 0 {
+		// As on a failed disk, the server counts as hung, and can be neither stopped nor restarted.
+		if out.Reason = e.monitor.DescribeUnreadableFiles(ctx, data); out.Reason != "" {
+			out.Running, out.Initialised, out.DiskFailed = true, true, true
+			return out, nil
+		}
 	}
 	// A corrupt control file is not an error: the planner needs a status to repair the node.
 	held, err := control.Read(data)
@@ -126,13 +131,9 @@ func (e *Engine) observe(
 			out.Warnings = append(out.Warnings, e.backups.KeyWarnings()...)
 		}
 		e.archive.Describe(in, out)
-		if out.Writable && slices.Contains(out.Warnings, readOnlyWarning) {
-			out.ReadOnly = readOnlyCause
-		}
-		for _, warning := range out.Warnings {
-			if strings.HasPrefix(warning, lockoutPrefix) {
-				out.Saturated = warning
-			}
+		if found := e.obstacles.Load(); time.Since(found.At) < obstaclesLifetime {
+			out.Warnings = append(out.Warnings, found.Warnings...)
+			out.Saturated, out.ReadOnly = found.Lockout, found.ReadOnly
 		}
 		if unadopted {
 			if out.Adoption, err = e.checker.Adoption(ctx, c, in); err != nil {
@@ -225,6 +226,7 @@ func (e *Engine) describeServing(
 		out.SyncOwner = e.settings.SyncOwner(st, in, data)
 		out.Unreplicated = e.slots.Unreplicated()
 		out.CommitsStalled = e.monitor.CommitsStalled(in, time.Now())
+		out.CommitDelay = model.Duration(e.monitor.CommitDelay(in, out.CommitsStalled, time.Now()))
 	}
 	if out.Initialised && !st.FollowsRemote() {
 		out.Slots = e.slots.LogicalSlots(in, data)

@@ -9,6 +9,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/monitor"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
@@ -26,8 +27,7 @@ type upkeep struct {
 	staleIndexes bool      // among them is a collation version
 	audited      time.Time // when overrides was last updated
 	overrides    []string
-	counted      time.Time // when lockout was last updated
-	lockout      string    // why new clients cannot connect
+	counted      time.Time // when the obstacles were last updated
 	tlsInputs    string    // for which tendTLS has last looked
 	tlsWarnings  []string
 	copyFailed   time.Time // when the archive scripts' program could not be copied
@@ -131,7 +131,7 @@ func (e *Engine) tendServer(
 		return session.Info{}, false, err
 	}
 	defer e.monitor.Release(c)
-	e.tendLockout(ctx, c)
+	e.tendObstacles(ctx, c, in)
 	err = errors.Join(endWriters(ctx, c, in, p.Data), e.data.RecordWALSpace(p.Data), e.access.Tend(ctx, c, in, p),
 		e.settings.RepeatRejectedReload(ctx, in, p), e.settings.HoldConnection(ctx, c, in), e.archive.TendStatus(ctx, c, in, p.Data))
 	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in), e.tendTLS(ctx, c, in),
@@ -148,7 +148,7 @@ func (e *Engine) tendServer(
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
 			e.upkeep.overrides = slices.Concat(found, e.targetWarnings(in, p.Data), e.data.VolumeWarnings(p.Data),
-				e.versionWarnings(ctx, in)) // which also caches the version for the next start
+				monitor.MultixactWarnings(in, p.Data), e.versionWarnings(ctx, in)) // the last also caches the version for the next start
 			e.upkeep.audited = time.Now()
 		}
 		err = errors.Join(err, failed, unrecorded)
@@ -165,6 +165,7 @@ func (e *Engine) tendServer(
 func (e *Engine) resetUpkeep(role dbhooks.Marker) {
 	e.upkeep = upkeep{of: role}
 	e.setDiffers(nil)
+	e.obstacles.Store(monitor.Obstacles{})
 	e.dialer.ResetUpkeep()
 	e.monitor.ResetUpkeep()
 	e.settings.ResetUpkeep()

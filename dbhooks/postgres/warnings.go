@@ -27,50 +27,20 @@ const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]'
 		and lower(split_part(setting, '=', 2)) in ` + session.NoWait + `) scopes`
 
 const (
-	readOnlyCause   = "default_transaction_read_only is on"
-	readOnlyWarning = readOnlyCause + " in the server's configuration, " +
-		"so clients must override it to write; reset it and reload unless that is intended"
+	// obstaclesInterval is well below the time within which the status must notice a lockout.
+	obstaclesInterval = 3 * time.Second
+	// obstaclesLifetime keeps a finding from outlasting its cause during a pause, which stops Tend.
+	obstaclesLifetime = time.Minute
 )
 
-// connectionsExhausted is an SQL condition: only roles with reserved slots can still connect.
-const connectionsExhausted = `((select count(*) from pg_stat_get_activity(null) where backend_type = 'client backend')
-	>= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
-		- coalesce(current_setting('reserved_connections', true)::int, 0))`
-
-// loginsBlocked is an SQL condition: a session that has not finished starting waits for a lock, as
-// during REINDEX or VACUUM FULL of a system catalog. Before PostgreSQL 18, such a session has no
-// activity yet.
-const loginsBlocked = `exists (select from pg_lock_status() l where not l.granted and l.locktype = 'relation'
-	and l.pid not in (select pid from pg_stat_get_activity(null) where state is distinct from 'starting'))`
-
-const (
-	lockoutPrefix = "new clients cannot connect, because "
-	// lockoutInterval is well below the time within which the status must notice a lockout.
-	lockoutInterval = 3 * time.Second
-)
-
-// tendLockout finds out whether the server refuses new clients, if that is due.
-func (e *Engine) tendLockout(ctx context.Context, c *session.Client) {
-	if time.Since(e.upkeep.counted) < lockoutInterval {
+// tendObstacles finds out what keeps clients from connecting or writing, if that is due.
+func (e *Engine) tendObstacles(ctx context.Context, c *session.Client, in session.Info) {
+	if time.Since(e.upkeep.counted) < obstaclesInterval {
 		return
 	}
-	var found struct{ Exhausted, Blocked bool }
-	query := "select json_build_object('exhausted', " + connectionsExhausted + ", 'blocked', " + loginsBlocked + ")"
-	if c.Query(ctx, query, &found) != nil {
-		return // Status reports a session that fails
-	}
-	var lockout string
-	switch {
-	case found.Blocked:
-		lockout = lockoutPrefix + "a transaction has locked a system catalog; wait for it, or find it in pg_locks"
-	case found.Exhausted:
-		lockout = lockoutPrefix + "all connection slots that are not reserved are in use; " +
-			"end idle sessions, or raise max_connections"
-	}
-	e.upkeep.counted = time.Now()
-	if lockout != e.upkeep.lockout {
-		e.upkeep.lockout = lockout
-		e.publishWarnings() // the same cause can delay the rest of the round
+	if found, err := e.monitor.FindObstacles(ctx, c, in); err == nil { // Status reports a session that fails
+		e.upkeep.counted = time.Now()
+		e.obstacles.Store(found)
 	}
 }
 
@@ -96,9 +66,6 @@ func (e *Engine) warnings(c *session.Client) []string {
 func (e *Engine) publishWarnings() {
 	all := slices.Concat(e.upkeep.overrides, e.access.Warnings(), e.slots.Warnings(),
 		e.archive.Warnings(), e.repair.Warnings(), e.upkeep.tlsWarnings)
-	if e.upkeep.lockout != "" {
-		all = append(all, e.upkeep.lockout)
-	}
 	if why := e.data.CheckWritable(); why != "" {
 		all = append(all, why)
 	}
@@ -144,13 +111,6 @@ func (e *Engine) findOverrides(
 				"server's timeline; run `ferryman restart NODE` for this node")
 		}
 	} else {
-		var readOnly bool
-		if err := c.Query(ctx, "select to_json("+session.ReadOnlyByDefault+")", &readOnly); err != nil {
-			return nil, err
-		}
-		if data, _ := e.data.Path(); readOnly && !datadir.IsBallastReleased(data) {
-			all = append(all, readOnlyWarning)
-		}
 		raised, err := serverconf.RaisedLimits(ctx, c)
 		if err != nil {
 			return nil, err

@@ -128,6 +128,7 @@ const (
 		"SlotsOutliveTheirPrimary StrandedSlotsRetainLimitedWAL LostSlotIsDroppedAndItsStandbyNeedsAClone " +
 		"SettingsChangeWhereAlterSystemIsForbidden UnusableCopyIsDroppedAfterAPromotionWithoutSessions " +
 		"SlotsOfAdoptedServersAreProtected ParametersMustFitTheData BlockedLoginsAreReported ExhaustedConnectionsAreReported " +
+		"OnlyFilesThatEverySessionNeedsFailTheServer SessionThatHoldsUpOthersIsNamed LibraryThatKeepsClientsOutIsReported " +
 		"SwitchoverWithAHungArchive RewindLeavesTheHostsFiles " +
 		"ManagedBackupOnReplica ManagedBackupRestoresCluster ManagedBackupRestoreReportsWhatTheWALHasAdded " +
 		"ManagedBackupVerificationFindsCorruption ManagedBackupRangeEndsAtDamagedWAL " +

@@ -123,3 +123,21 @@ func describeStoppedReplay(r model.Report, primary model.ServiceStatus) string {
 	return ": synchronous_commit is remote_apply, and WAL replay is paused or blocked on " +
 		strings.Join(names, ", ")
 }
+
+// nameSyncReplicas returns the members that confirm commits on primary, in parentheses, or "".
+func nameSyncReplicas(r model.Report, primary model.ServiceStatus) string {
+	var names []string
+	in := primary.LastKnown()
+	for _, m := range r.State.Members {
+		if slices.ContainsFunc(m.Services, func(s model.Service) bool {
+			return slices.Contains(in.SyncOf, s.Address) && slices.Contains(in.Replicas, s.Address)
+		}) {
+			names = append(names, m.Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	slices.Sort(names)
+	return " (" + strings.Join(names, ", ") + ")"
+}

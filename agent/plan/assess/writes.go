@@ -130,6 +130,8 @@ func writesOn(r model.Report, name string, svc model.ServiceStatus) model.Writes
 	switch {
 	case !in.Writable && in.Work != nil:
 		return writesUnavailable("starting", "primary %s %s", name, in.Work)
+	case !in.Running && svc.Up() && in.DiskFailed:
+		return writesUnavailable("not-responding", "primary %s has failed: %s", name, in.Reason)
 	case !in.Running && svc.Up():
 		return writesUnavailable("not-responding", "primary %s is not responding%s", name, cause)
 	case !in.Running:
@@ -175,6 +177,9 @@ func writesOn(r model.Report, name string, svc model.ServiceStatus) model.Writes
 		return writesUnknown("may-reject", "primary %s may reject writes: %s", name, in.Refuses)
 	case in.Saturated != "":
 		return writesUnknown(model.CodeSaturated, "primary %s serves only existing sessions: %s", name, in.Saturated)
+	case in.CommitDelay > 0:
+		return writesUnknown(model.CodeSlowCommits, "commits on %s wait %s or more for synchronous replicas%s; "+
+			"check the network to them, and their disks", name, in.CommitDelay, nameSyncReplicas(r, svc))
 	}
 	return model.Writes{Status: model.WritesAvailable, On: name}
 }

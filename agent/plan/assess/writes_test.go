@@ -67,6 +67,9 @@ func TestAssessWrites(t *testing.T) {
 			p.View.Nodes["n2"] = node
 		}, no, "0 streaming"},
 		{"replica connected but silent", func(p *pair) { p.primary.CommitsStalled = true }, no, "does not confirm"},
+		{"slow link to the replica", func(p *pair) {
+			p.primary.CommitDelay, p.primary.SyncOf = model.Duration(4*time.Second), []string{"n1:1", "n2:1"}
+		}, unknown, "wait 4s or more for synchronous replicas (n2)"},
 		{"replica unreachable", func(p *pair) { p.lose("n2") }, unknown, "synchronous"},
 		{"engine lists no replicas", func(p *pair) { p.primary.Replicas = nil }, yes, "n1"},
 		{"only a backup streams", func(p *pair) {

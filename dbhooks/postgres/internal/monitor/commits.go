@@ -11,20 +11,60 @@ import (
 // nothing. The primary lists a standby behind a broken link until wal_sender_timeout expires.
 const commitStallTime = 3 * time.Second
 
-// waitingCommit is a value of Info.Waiting and the time at which it was first seen.
+// waitingCommit identifies a wait for standbys, and has the time at which it was first seen.
 type waitingCommit struct {
 	id    string
 	since time.Time
+}
+
+// observe returns how long the wait has had the given identity.
+func (w *waitingCommit) observe(id string, now time.Time) time.Duration {
+	if id != w.id {
+		*w = waitingCommit{id, now}
+	}
+	return now.Sub(w.since)
 }
 
 // CommitsStalled reports whether the primary's commits wait for standbys that confirm nothing.
 func (m *Monitor) CommitsStalled(in session.Info, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if in.Waiting != m.waiting.id {
-		m.waiting = waitingCommit{in.Waiting, now}
+	return m.waiting.observe(in.Waiting+" "+in.Flushed, now) >= commitStallTime && in.Waiting != ""
+}
+
+// Commits are slow once they have taken slowCommit or more for slowFor. One large transaction can
+// briefly delay them on any link.
+const (
+	slowCommit = time.Second
+	slowFor    = 3 * time.Second
+)
+
+// commitDelay follows the time that commits wait for synchronous standbys.
+type commitDelay struct {
+	oldest    waitingCommit
+	slowSince time.Time
+	stalled   bool // since then
+}
+
+// CommitDelay returns how long commits wait for standbys that confirm them too slowly, as over a
+// congested link, or zero. stalled is the result of CommitsStalled.
+func (m *Monitor) CommitDelay(in session.Info, stalled bool, now time.Time) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	d, delay := &m.delay, time.Duration(in.SyncLag*float64(time.Second))
+	if waited := d.oldest.observe(in.Waiting, now); in.Waiting != "" {
+		delay = max(delay, waited)
 	}
-	return in.Waiting != "" && now.Sub(m.waiting.since) >= commitStallTime
+	switch d.stalled = d.stalled || stalled; {
+	case delay < slowCommit, d.stalled && in.Waiting == "": // the lag outlasts a stall
+		d.slowSince, d.stalled = time.Time{}, false
+	case d.slowSince.IsZero() && in.Waiting != "": // lag alone may delay nobody
+		d.slowSince = now
+	}
+	if d.slowSince.IsZero() || now.Sub(d.slowSince) < slowFor {
+		return 0
+	}
+	return delay.Round(time.Second)
 }
 
 // standbyReplies are the standbys' latest messages to one run of a primary.

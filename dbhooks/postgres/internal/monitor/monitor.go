@@ -23,6 +23,7 @@ type Monitor struct {
 	tail     walTail
 	recovery recoveryProgress
 	suspect  stallSuspect // only Tend uses it
+	preload  preloadTest  // likewise
 
 	mu      sync.Mutex // guards the fields below
 	idle    *session.Client
@@ -30,6 +31,7 @@ type Monitor struct {
 	pinged  time.Time
 	stalled receiverPosition
 	waiting waitingCommit
+	delay   commitDelay
 	replies standbyReplies
 	last    session.Info // result of the last successful query
 	lastPID int          // postmaster that last describes

@@ -2,6 +2,11 @@ package monitor
 
 import (
 	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,5 +62,54 @@ func TestReplayProgressCountsFromItsBeginning(t *testing.T) {
 		if got := m.ReplayedSoFar(&model.Work{What: postmaster.Replaying, Done: tt.lsn}).Done; got != tt.want {
 			t.Errorf("at %d: got %d, want %d", tt.lsn, got, tt.want)
 		}
+	}
+}
+
+func TestCommitDelay(t *testing.T) {
+	t.Parallel()
+	// Each letter is the oldest waiting commit in one second, and a dot is none.
+	for _, tt := range []struct {
+		name, commits string
+		lag           float64
+		stalled       bool
+		want          time.Duration
+	}{
+		{"fast commits", "abcdefgh", 0.01, false, 0},
+		{"one brief delay", "aaab", 0, false, 0},
+		{"one commit waits while WAL trickles", "aaaaaa", 0, false, 5 * time.Second},
+		{"every commit is slow", "ab.cd.", 1.6, false, 2 * time.Second},
+		{"lag that no commit waits for", "......", 9, false, 0},
+		{"the delay is over", "aaaaaa.", 0, false, 0},
+		{"a stall is over", "aaaaaa.", 6, true, 0},
+	} {
+		var m Monitor
+		var got time.Duration
+		for i, commit := range tt.commits {
+			in := session.Info{Waiting: strings.Trim(string(commit), "."), SyncLag: tt.lag}
+			got = m.CommitDelay(in, tt.stalled && in.Waiting != "", time.Unix(int64(i+1), 0))
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %s, want %s", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestWarningBeforeMultixactMembersRunOut(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	members := filepath.Join(data, "pg_multixact", "members")
+	first := filepath.Join(members, "0")
+	if err := errors.Join(os.MkdirAll(members, 0o700), os.WriteFile(first, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	memberFiles = 8
+	before := MultixactWarnings(session.Info{}, data)
+	for i := range 5 {
+		if err := os.Link(first, fmt.Sprint(first, i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if after := MultixactWarnings(session.Info{}, data); len(before) != 0 || len(after) != 1 {
+		t.Errorf("got %q, and then %q", before, after)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 
@@ -40,6 +41,8 @@ const (
 	LockTimeout     = "55P03"
 	DiskFull        = "53100"
 	InternalError   = "XX000"
+	undefinedFile   = "58P01"
+	ioError         = "58030"
 )
 
 // Client is a single connection to a server.
@@ -153,6 +156,9 @@ func (d *Dialer) explain(err error, addr string) error {
 	if pgErr == nil {
 		return err
 	}
+	if UnreadableDir(pgErr) != "" {
+		return pgErr
+	}
 	switch pgErr.Code {
 	case InvalidPassword:
 		return fmt.Errorf("%w: database.password_file has the wrong password for role "+
@@ -172,6 +178,20 @@ func (d *Dialer) explain(err error, addr string) error {
 		return fmt.Errorf("%w: all WAL senders on %s are in use; raise max_wal_senders", pgErr, addr)
 	}
 	return pgErr
+}
+
+// dataFile matches a path in the data directory, which is the same in every language.
+var dataFile = regexp.MustCompile(`\b(global|base)/\w`)
+
+// UnreadableDir returns "global" or "base" if err means that the operating system has denied the
+// server a file in that directory, and otherwise "".
+func UnreadableDir(err error) string {
+	if HasCode(err, NoPrivilege, undefinedFile, ioError) {
+		if match := dataFile.FindStringSubmatch(ServerError(err).Message); match != nil {
+			return match[1]
+		}
+	}
+	return ""
 }
 
 // IsNotListening reports whether err means that no server listens at the address.

@@ -32,6 +32,8 @@ type Info struct {
 	Sync     string  `json:"sync"`
 	Applies  bool    `json:"applies"` // synchronous_commit is remote_apply
 	Waiting  string  `json:"waiting"` // identifies the oldest commit that waits for standbys, if any
+	Flushed  string  `json:"flushed"` // the lowest LSN that a synchronous standby has confirmed
+	SyncLag  float64 `json:"syncLag"` // seconds that the fastest of them last took to confirm WAL
 	Config   string  `json:"config"`  // the generated file, unless started outside Ferryman
 	// Mainly for display to operators; see monitor.Detail.
 	Number    int       `json:"number"`
@@ -100,8 +102,9 @@ const infoQuery = `select json_build_object(
 		when ` + CommitWaits + ` then current_setting('synchronous_standby_names') else '' end,
 	'applies', current_setting('synchronous_commit') = 'remote_apply',
 	'waiting', case when current_setting('synchronous_standby_names') <> '' then
-		(select min(query_start)::text from pg_stat_get_activity(null) where wait_event = 'SyncRep') ||
-		(select concat(' ', min(flush_lsn)) from pg_stat_get_wal_senders() where sync_priority > 0) end,
+		(select min(query_start)::text from pg_stat_get_activity(null) where wait_event = 'SyncRep') end,
+	'flushed', (select min(flush_lsn) from pg_stat_get_wal_senders() where sync_priority > 0),
+	'syncLag', (select extract(epoch from min(flush_lag)) from pg_stat_get_wal_senders() where sync_state in ('sync', 'quorum')),
 	'loaded', extract(epoch from pg_conf_load_time()),
 	'config', current_setting('config_file'),
 	'number', current_setting('server_version_num')::int,

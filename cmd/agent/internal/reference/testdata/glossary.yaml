@@ -131,15 +131,16 @@ writes:
   restore: A restore has fenced the primary, and the restored database is not accepting writes yet.
   group-down: No member of a node group is up.
   commits-stalled: Commits are making no progress, as when NDB has not yet detected the failure of a data node.
-  no-new-sessions: Existing sessions can write, but new ones cannot start, because all connections are in use or a system catalog is locked.
+  no-new-sessions: Existing sessions can write, but new ones cannot start, because all connections are in use, a system catalog is locked or a preloaded library is missing.
+  slow-commits: Commits keep waiting a second or more for synchronous replicas, as over a congested link.
   no-server: No service that clients connect to accepts writes.
-  read-only-default: "The primary is healthy, but a setting rejects writes: `default_transaction_read_only`, or `maxmemory` or `min-replicas-to-write` in Redis."
+  read-only-default: "The primary is healthy, but a setting or limit rejects writes: `default_transaction_read_only`, transaction ID wraparound, or `maxmemory` or `min-replicas-to-write` in Redis."
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
   major-upgrade: The primary is stopped for a major upgrade, or for undoing one.
   may-reject: The primary's disk is nearly full, so writes fail as soon as they need more space.
   no-primary: The cluster has no primary yet.
-  not-responding: The primary is running but not responding.
+  not-responding: The primary is running, but is not responding or cannot read its files.
   primary-down: The primary's database is down.
   read-only: The primary is read-only.
   rejected: The primary rejects writes with an error.
@@ -261,6 +262,7 @@ status:
   saturated: Why the server refuses new clients while it serves existing ones. Causes no repair.
   mayAccept: Writes can still succeed although `refuses` is set, until they need more space.
   commitsStalled: Commits have made no progress for several seconds. It is only reported, and causes no repair.
+  commitDelay: How long commits keep waiting for synchronous replicas, if that is a second or more. It causes no repair.
   replicas: Addresses of the replicas that stream from this instance.
   reserve: Built-in engines only. On the reserve of a major upgrade, its lag and what an undo would lose.
   role: Either `primary` or `replica`.
