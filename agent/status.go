@@ -42,8 +42,8 @@ func (n *node) collectStatus() model.NodeStatus {
 	addProblem(n.lease.Holder.Problem())
 	addProblem(n.names.Problem())
 	s := n.group.State()
-	st.Paused = n.pauseInEffect(s)
 	st.DatabasesStay, st.WritesSeen = n.databasesStay.Load(), n.lastSawWrites(st.Services)
+	st.Paused, st.Generation = n.pauseInEffect(s), n.clusterInfo.Generation()
 	st.Services = markSpares(n.diskProbe.AddTo(st.Services), s.Topology, n.self.ID)
 	// Hide the problem during Raft log replay, which passes through outdated desired states.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {

@@ -124,6 +124,11 @@ type TLSStatus struct {
 	Trusts string `json:"trusts,omitempty"`
 	// Names are the host names in the certificate, separated by spaces.
 	Names string `json:"names,omitempty"`
+	// Addresses are its IP addresses, likewise. Port and Only say how far TLSPolicy's keys of those
+	// names are in effect. Older agents omit all three.
+	Addresses string `json:"addresses,omitempty"`
+	Port      string `json:"port,omitempty"`
+	Only      bool   `json:"only,omitempty"`
 	// Unverified reports that a replica does not verify the certificate of its source, or that a
 	// data or management node does not require TLS.
 	Unverified bool `json:"unverified,omitempty"`

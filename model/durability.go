@@ -11,6 +11,9 @@ const (
 	DurabilityLocal     Durability = "local"
 )
 
+// DurabilityDefault stands for an omitted durability in the text of a desired state.
+const DurabilityDefault = "default"
+
 // Sync is a synchronous replication setting.
 type Sync struct {
 	// Replicas is the number of replicas that must confirm a write; zero is asynchronous.

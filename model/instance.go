@@ -115,6 +115,8 @@ type Instance struct {
 	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
 	// the instance unhealthy.
 	Warnings []string `json:"warnings,omitempty"`
+	// Overridden are those of Warnings that say that a desired parameter is not in effect.
+	Overridden []string `json:"overridden,omitempty"`
 	// Advice lists, for `ferryman review` alone, what works but does not suit production. Each
 	// entry ends with its remedy.
 	Advice []string `json:"advice,omitempty"`
@@ -414,6 +416,9 @@ type NodeStatus struct {
 	// WritesSeen is when the node last had a sign that clients could write, possibly before a
 	// reboot. It is zero while the node has such a sign, and if the time is not known.
 	WritesSeen time.Time `json:"writesSeen,omitzero"`
+	// Generation is that of the desired state that the agent last passed on to its engines. Older
+	// agents omit it.
+	Generation uint64 `json:"generation,omitempty"`
 	// Paused reports that `ferryman pause` is in effect on this node.
 	Paused bool `json:"paused,omitempty"`
 	// DatabasesStay reports that the agent is stopping, and is sure that its host is not.

@@ -72,6 +72,9 @@ type State struct {
 	// ManagesSync reports that the engine has synchronous replication, and that Ferryman configures
 	// it. It requires FormatSafeDefaults.
 	ManagesSync bool `json:"managesSync,omitempty"`
+	// DurabilityUnset reports that database.durability was removed, so that a node may still have
+	// the setting of that time. It requires FormatSafeDefaults.
+	DurabilityUnset bool `json:"durabilityUnset,omitempty"`
 	// Asynchronous are the members that do not count toward Primary.SyncReplicas. Every
 	// acknowledged write is on at least Primary.SyncReplicas other replicas. It requires
 	// FormatControls.
@@ -182,6 +185,20 @@ func (s State) Member(nameOrID string) (Member, bool) {
 	return found, found.ID != ""
 }
 
+// MissingNodes returns how many database nodes have yet to join.
+func (s State) MissingNodes() int {
+	if s.Accepted == nil {
+		return 0
+	}
+	missing := s.Accepted.Document.Nodes
+	for _, m := range s.Members {
+		if !m.Witness && m.Want != WantLeaving {
+			missing--
+		}
+	}
+	return max(missing, 0)
+}
+
 // Step returns the step with that id.
 func (s State) Step(id uint64) (Step, bool) {
 	i, ok := sort.Find(len(s.Steps), func(i int) int { return cmp.Compare(id, s.Steps[i].ID) })
@@ -280,6 +297,9 @@ type Accepted struct {
 	// Implicit reports that the document had no generation. Document.Generation then counts changes
 	// of its content.
 	Implicit bool `json:"implicit,omitempty"`
+	// Changed is the result of Document.ChangedKeys. It is nil for a cluster's first desired state,
+	// and before FormatSafeDefaults.
+	Changed []string `json:"changed,omitempty"`
 }
 
 // Refusal records a rejected desired state.

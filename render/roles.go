@@ -20,28 +20,6 @@ func (r report) hasRoles() bool {
 	return r.State.Topology != nil
 }
 
-// IsScaling reports whether services of a database with roles have yet to be added or removed, or
-// to receive their data. That goes on after the parts of a rollout are complete.
-func IsScaling(s model.State) bool {
-	if s.Topology == nil || s.Accepted == nil {
-		return false
-	}
-	return slices.ContainsFunc(s.Topology.Roles, func(role model.RoleTraits) bool {
-		return len(s.Topology.OfRole(role.Name)) != s.Accepted.Document.Database.Roles[role.Name].Count
-	}) || slices.ContainsFunc(s.Topology.Services, func(p model.Placement) bool { return p.Stage != model.StageActive })
-}
-
-// Scaling describes a rollout of which only that remains, and returns "" for any other.
-func Scaling(s model.State) string {
-	if !hasSucceeded(s.Rollout) || !IsScaling(s) {
-		return ""
-	}
-	if slices.ContainsFunc(s.Topology.Services, func(p model.Placement) bool { return p.Stage == model.StageRedistributing }) {
-		return "the data are being redistributed"
-	}
-	return "services have yet to be added or removed"
-}
-
 // roleTables prints the services of the database, its arbitrator, and then the hosts.
 func (r report) roleTables(p *page) {
 	if t := r.State.Topology; t != nil {

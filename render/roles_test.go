@@ -142,9 +142,9 @@ func TestRolloutLastsUntilServicesHaveTheirData(t *testing.T) {
 		stage     model.PlacementStage
 		want      string
 	}{
-		{6, model.StageActive, "in progress: services have yet to be added"},
-		{4, model.StageJoining, "in progress: services have yet to be added"},
-		{4, model.StageRedistributing, "in progress: the data are being redistributed"},
+		{6, model.StageActive, "in progress: database.roles is not in effect: services have yet to be added"},
+		{4, model.StageJoining, "in progress: database.roles is not in effect: services have yet to be added"},
+		{4, model.StageRedistributing, "in progress: database.roles is not in effect: the data are being redistributed"},
 		{4, model.StageActive, "generation 2, completed"},
 	} {
 		r, complete := withRoles(), model.PartProgress{Status: model.PartComplete}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/plan/effect"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -18,6 +19,7 @@ func Rollout(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.refused(p)
 	r.rollout(p)
+	r.gaps(p)
 	r.major(p)
 	r.findings(p)
 	r.now(p)
@@ -127,10 +129,36 @@ func hasSucceeded(one *model.Rollout) bool {
 		!slices.ContainsFunc(model.Parts[:], func(part model.Part) bool { return one.Parts[part].Status != model.PartComplete })
 }
 
+// Unfinished returns what keeps the changes of a complete rollout from being in effect, or "".
+func Unfinished(r model.Report) string {
+	if !hasSucceeded(r.State.Rollout) {
+		return ""
+	}
+	for _, g := range effect.Gaps(r) {
+		if !g.InRollout && g.Delays(r.State) && (!g.Stuck || r.State.Accepted.Changed != nil) {
+			return g.Condition()
+		}
+	}
+	return ""
+}
+
+// gaps prints the keys that are not in effect, unless the rollout's lines account for them.
+func (r report) gaps(p *page) {
+	var rows [][]text
+	for _, g := range effect.Gaps(r.Report) {
+		if row := []text{{g.Key, amber}, {s: g.Node}, {s: g.Cause}}; g.Stuck && (!g.InRollout || g.Node != "") {
+			rows = append(rows, []text{{g.Key, red}, row[1], {s: g.Cause + "; " + g.Remedy}})
+		} else if !g.InRollout {
+			rows = append(rows, row)
+		}
+	}
+	p.section("Not in effect", nil, rows)
+}
+
 // rolloutSummary prints a successful rollout on one line, and any other in full.
 func (r report) rolloutSummary(p *page) {
 	one := r.State.Rollout
-	if !hasSucceeded(one) || IsScaling(r.State) {
+	if !hasSucceeded(one) || Unfinished(r.Report) != "" {
 		r.rollout(p)
 		return
 	}
@@ -142,7 +170,7 @@ func (r report) rollout(p *page) {
 		p.line(text{"Rollout ", dim}, text{s: "none"})
 		return
 	}
-	if what := Scaling(r.State); what != "" {
+	if what := Unfinished(r.Report); what != "" {
 		one := r.State.Rollout
 		p.line(text{"Rollout ", dim}, text{s: fmt.Sprintf("generation %d, started %s ago, ", one.Generation, r.ago(one.Opened))},
 			text{PartStatus(model.PartOpen), amber}, text{s: ": " + what})

@@ -45,7 +45,8 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	otherReplicas := in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of)
 	stillDefault := !setting.Default && in.SyncOwner != ""
-	if current != setting.Replicas || current > 0 && (otherReplicas || stillDefault) {
+	stillExplicit := setting.Default && in.SyncOwner == "" && c.State.DurabilityUnset && !c.Steps.LastSyncWasDefault()
+	if current != setting.Replicas || stillExplicit || current > 0 && (otherReplicas || stillDefault) {
 		restarting := firstNode(c.Serving, func(o upgrade.Node) bool {
 			return !o.Primary && o.Settings.Synchronous() && (o.Updating || facts.RequestBegun(c, o.ID()))
 		})
@@ -91,8 +92,8 @@ func shouldManageSync(c *facts.Cluster) bool {
 		return false
 	case c.State.Accepted.Document.Database.Durability != "":
 		return true
-	case svc.LastKnown().SyncOwner == "":
-		return c.State.ManagesSync
+	case svc.LastKnown().SyncOwner == "": // it may have the setting of a durability that was unset
+		return c.State.ManagesSync || c.State.DurabilityUnset
 	default:
 		return svc.LastKnown().SyncOwner == model.SyncByCluster
 	}

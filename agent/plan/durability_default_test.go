@@ -35,6 +35,7 @@ func TestDefaultDurability(t *testing.T) {
 	promoted := func(ago time.Duration) *sit {
 		return byDefault(1).did(model.OpPromote, "n1", func(st *step) { st.Outcome.Ended = t0.Add(-ago) })
 	}
+	unset := func(s *model.State) { s.DurabilityUnset = true }
 	withdrawn := func(st *step) { st.Args.Sync = &model.Sync{Default: true} }
 	try(t, []row{
 		{"it begins once the primary leaves the setting to the cluster", byDefault(0, "n2").with(unmanaged), "manage-sync", ""},
@@ -45,6 +46,9 @@ func TestDefaultDurability(t *testing.T) {
 		{"it ends once it is withdrawn", byDefault(0, "n2").ownedBy(model.SyncByServer).did(model.OpSync, "n1", withdrawn), "manage-sync", ""},
 		{"the same count is set again for an explicit durability",
 			byDefault(1, "n2").document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }), "sync n1 1", ""},
+		{"it replaces a durability that was unset", byDefault(1, "n2").with(unset).ownedBy(""), "sync n1 1", ""},
+		{"it does so once", byDefault(1, "n2").with(unset).ownedBy("").did(model.OpSync, "n1", withdrawn), "", "complete"},
+		{"it begins again for a new primary that still has that", byDefault(1, "n2").with(unset).with(unmanaged).ownedBy(""), "manage-sync", ""},
 		{"it is local if no replica may be synchronous", byDefault(1, "n2").set(model.NodeSettings{NeverSynchronous: true}, "n2", "n3"), "sync n1 0", ""},
 		{"commits continue without replicas", byDefault(1), "sync n1 0", ""},
 		{"commits continue if the connected replicas confirm nothing",

@@ -152,7 +152,7 @@ func (t *term) judge(s model.State, now time.Time) bool {
 	err := d.err
 	if err == nil {
 		_, _, err = state.Apply(s, cmd)
-		err = cmp.Or(err, state.CheckOmissions(s, d.accepted.Document))
+		err = cmp.Or(err, state.CheckOmissions(s, d.accepted.Document), state.CheckApplicable(s, t.view, d.accepted.Document))
 	}
 	if err != nil {
 		r := model.Refusal{Digest: d.accepted.Digest, Reason: redact.Text(reason(err))}

@@ -40,7 +40,11 @@ func acceptDocument(tx *txn.Tx, n model.Accepted) error {
 	if d.Generation == 0 { // it gets the next number
 		n.Implicit, n.Document.Generation = true, tx.State.Desired(model.PartDatabase).Generation+1
 	}
-	n.At = tx.At
+	if n.At, n.Changed = tx.At, nil; old != nil && tx.State.Format >= model.FormatSafeDefaults {
+		n.Changed = n.Document.ChangedKeys(old.Document)
+		tx.State.DurabilityUnset = d.Database.Durability == "" &&
+			(tx.State.DurabilityUnset || withoutUndeployed(tx.State, d).Database.Durability != "")
+	}
 	tx.State.Accepted, tx.State.Refused = &n, nil
 	if err := cmp.Or(acceptStandby(tx, old), backups.Accept(tx, old), acceptHosts(tx, old)); err != nil {
 		return err
@@ -117,7 +121,7 @@ func checkChange(tx *txn.Tx, d model.Document) error {
 	case old.Database.Version != "" && d.Database.Version == "" && tx.State.Topology == nil: // see checkRoles
 		return txn.Refuse("database.version is missing from the new desired state, but is currently %s; "+
 			"set it to the version that the nodes should run", old.Database.Version)
-	case old.Database.Durability != "" && d.Database.Durability == "":
+	case old.Database.Durability != "" && d.Database.Durability == "" && tx.State.Format < model.FormatSafeDefaults:
 		return txn.Refuse("database.durability is missing from the new desired state, but is "+
 			"currently %s and may be in effect on the nodes; add durability: %[1]s to keep it, or "+
 			"durability: local for asynchronous replication", old.Database.Durability)

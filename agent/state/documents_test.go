@@ -157,11 +157,13 @@ func TestFailedChangeCanBeReverted(t *testing.T) {
 	}
 }
 
-func TestDurabilityCanBeRemovedOnlyIfNoNodeHasIt(t *testing.T) {
+// Older agents would leave the setting on the nodes, and adapt it to nothing.
+func TestOlderFormatRemovesDurabilityOnlyIfNoNodeHasIt(t *testing.T) {
 	t.Parallel()
 	durable := document(2, "2")
 	durable.Database.Durability = model.DurabilityRequired
 	s, revert := apply(t, promoted(t), accept(durable)), accept(document(3, "1"))
+	s.Format = model.FormatSafeDefaults - 1
 	sent := func(op model.Op) model.State {
 		return apply(t, s, steps(with(step(op, "n1"), model.Args{Sync: &model.Sync{Replicas: 1}})))
 	}
@@ -176,4 +178,8 @@ func TestDurabilityCanBeRemovedOnlyIfNoNodeHasIt(t *testing.T) {
 		{"after a failed change that included it", apply(t, sent(model.OpConfigure),
 			command{Outcomes: []model.Outcome{{Step: s.LastStep + 1, Status: model.StatusFailed}}}), revert, remedy},
 	})
+	forgotten.Format = model.FormatSafeDefaults
+	if got := apply(t, forgotten, revert); !got.DurabilityUnset || !model.KeysOverlap(got.Accepted.Changed, "database.durability") {
+		t.Errorf("the current format has not recorded the removal: %t, %q", got.DurabilityUnset, got.Accepted.Changed)
+	}
 }

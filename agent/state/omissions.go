@@ -35,7 +35,8 @@ func Omissions(s model.State, next model.Document) (all []Omission) {
 	add(was.TLS.Only && !db.TLS.Only && db.TLS.Managed, "database.tls.only", false)
 	add(was.Pooler.Enabled && !db.Pooler.Enabled, "database.pooler.enabled", false)
 	add(was.Failover.Mode == model.FailoverAutomatic && db.Failover.Mode == "", "database.failover.mode", model.FailoverManual)
-	if db.Durability != model.DurabilityLocal { // Apply refuses the omission of that key itself
+	add(withoutUndeployed(s, next).Database.Durability != "" && db.Durability == "", "database.durability", model.DurabilityDefault)
+	if db.Confirms() > 0 {
 		add(was.SyncReplicas > 1 && db.SyncReplicas == 0, "database.syncReplicas", 1)
 		add(was.SyncAcrossZones && !db.SyncAcrossZones, "database.syncAcrossZones", false)
 	}
@@ -69,9 +70,10 @@ func CheckOmissions(s model.State, next model.Document) error {
 			"publish all of it; otherwise confirm the change with %s", model.ErrRefused, strings.Join(keys, ", "), strings.Join(values, ", "))
 	}
 	for _, key := range next.Off {
-		if slices.Contains(model.BlocksWithOff, key) && s.Format < model.FormatSafeDefaults {
-			return fmt.Errorf("%w: `%s: false` is not supported by an older agent in this cluster; omit the key, or upgrade "+
-				"all agents", model.ErrRefused, key)
+		off := map[bool]string{false: "false", true: model.DurabilityDefault}[key == "database.durability"]
+		if (slices.Contains(model.BlocksWithOff, key) || off != "false") && s.Format < model.FormatSafeDefaults {
+			return fmt.Errorf("%w: `%s: %s` is not supported by an older agent in this cluster; omit the key, or upgrade "+
+				"all agents", model.ErrRefused, key, off)
 		}
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/plan/effect"
 	"ferryman/model"
 	"ferryman/render"
 )
@@ -73,9 +74,7 @@ func problems(r model.Report, s Summary) []Problem {
 		}
 	}
 	f.attention(r)
-	if failoverInactive(r) {
-		f.add(HealthWarning, "failover-inactive", "", "automatic failover is configured but not active", "ferryman status")
-	}
+	f.gaps(r)
 	return f
 }
 
@@ -185,16 +184,6 @@ func (f *findings) state(r model.Report) {
 	for _, gap := range s.Slots.RecentGaps(r.Time) {
 		f.add(HealthWarning, string(model.EventSlotGap), "", gap.String(), "ferryman events")
 	}
-	nodes := 0
-	for _, m := range s.Members {
-		if !m.Witness && m.Want != model.WantLeaving {
-			nodes++
-		}
-	}
-	if a := s.Accepted; a != nil && nodes < a.Document.Nodes {
-		f.add(HealthWarning, "too-few-nodes", "",
-			fmt.Sprintf("the cluster has %d of %d desired nodes", nodes, a.Document.Nodes), "ferryman status")
-	}
 }
 
 func (f *findings) node(r model.Report, m model.Member) {
@@ -239,13 +228,18 @@ func (f *findings) attention(r model.Report) {
 	}
 }
 
-// failoverInactive reports whether automatic failover is configured but would not happen, outside
-// the changes that suspend it briefly.
-func failoverInactive(r model.Report) bool {
-	s := r.State
-	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open() && s.Shutdown == nil
-	active := s.Primary.Lease.IsEnforced() && r.View.Voters() >= 3
-	return steady && !active && s.FailoverMode() == model.FailoverAutomatic
+// gaps adds the keys of the desired state that need an operator to take effect.
+func (f *findings) gaps(r model.Report) {
+	for _, g := range effect.Gaps(r) {
+		switch {
+		case g.Key == "nodes" && g.Node == "" && r.State.MissingNodes() > 0:
+			f.add(HealthWarning, "too-few-nodes", "", g.String(), "ferryman status")
+		case g.Key == "database.failover.mode" && g.Stuck && r.State.FailoverMode() == model.FailoverAutomatic:
+			f.add(HealthWarning, "failover-inactive", g.Node, g.String(), "ferryman status")
+		case g.Stuck && !g.InRollout:
+			f.add(HealthWarning, "not-in-effect", g.Node, g.String(), "ferryman rollout status")
+		}
+	}
 }
 
 // nodeFault returns a phrase that says why a node is not healthy, or "". planned reports that the

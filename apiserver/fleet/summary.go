@@ -222,7 +222,7 @@ func rolloutOf(r model.Report) *Rollout {
 			out.Reason = r.Decision.Waits[i].Reason
 		}
 	}
-	if what := render.Scaling(r.State); what != "" {
+	if what := render.Unfinished(r); what != "" {
 		out.Status, out.Reason, out.Ended = RolloutRunning, what, time.Time{}
 	}
 	out.Reason = clip(model.Brief(out.Reason), maxText)

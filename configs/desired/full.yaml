@@ -59,6 +59,7 @@ database:
   # continue if too few are available, and a failover then waits for the primary's data.
   # With local, commits never wait, and a failover can lose the latest. Defaults to
   # preferred with automatic failover, unless the server has synchronous settings of its own.
+  # To return to that, write default.
   #durability: required
   # Number of replicas that must confirm each commit. Defaults to 1 with durability
   # required or preferred.

@@ -47,6 +47,8 @@ type Descriptor struct {
 	BackupRole string
 	// StandbyCluster is set if the engine can follow a dbhooks.StandbySource.
 	StandbyCluster bool
+	// AccessRules is set if the engine uses model.ParameterAccess.
+	AccessRules bool
 	// LogicalSlots is set if the engine uses dbhooks.ClusterInfo.ProtectSlots.
 	LogicalSlots bool
 	// Pooler is set if PgBouncer can pool the engine's connections. DefaultRole is then the
@@ -72,7 +74,8 @@ type Descriptor struct {
 	CheckParameter func(role, name, value string) error
 	// CheckRole rejects a role whose count and parameters conflict. It must not access the host.
 	CheckRole func(role string, spec model.RoleSpec) error
-	// CheckSynchronous rejects a parameter that conflicts with synchronous replication.
+	// CheckSynchronous rejects a parameter that conflicts with synchronous replication. It is nil
+	// if the engine cannot apply database.durability.
 	CheckSynchronous func(name, value string) error
 	// ParameterWarnings describes the disruption that a change of database.parameters may cause
 	// beyond a rolling restart. It must not access the host.

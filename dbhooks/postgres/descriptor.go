@@ -32,6 +32,7 @@ func Descriptor() engine.Descriptor {
 		StandbyCluster:   true,
 		ArchivesLog:      true,
 		ManagedTLS:       true,
+		AccessRules:      true,
 		LogicalSlots:     true,
 		Pooler:           true,
 		DefaultRole:      session.BootstrapRole,

@@ -232,7 +232,7 @@ func (e *Engine) describeServing(
 		out.Slots = e.slots.LogicalSlots(in, data)
 	}
 	if out.Initialised && out.Healthy {
-		out.Differs = e.differs.Load()
+		out.Differs, out.Overridden = e.differs.Load(), e.overridden()
 	}
 	if found := e.libraries.Load(); out.Initialised {
 		out.Lacks, out.Unsurveyed = found.missing, !found.done && out.Streaming && !st.FollowsRemote()

@@ -77,6 +77,13 @@ func (e *Engine) publishWarnings() {
 	e.tendWarnings.Store(all)
 }
 
+const alteredWarning = "ALTER SYSTEM overrides the desired state for"
+
+// overridden returns the warnings about desired parameters that are not in effect.
+func (e *Engine) overridden() []string {
+	return slices.DeleteFunc(slices.Clone(e.tendWarnings.Load()), func(w string) bool { return !strings.HasPrefix(w, alteredWarning) })
+}
+
 // findOverrides returns a warning for each kind of setting that overrides the desired state.
 func (e *Engine) findOverrides(
 	ctx context.Context, st datadir.State, c *session.Client, in session.Info,
@@ -92,7 +99,7 @@ func (e *Engine) findOverrides(
 	if e.settings.SyncSetting(st).Managed {
 		wanted[conf.StandbyNames] = st.Sync.Names
 	}
-	all := report.List("ALTER SYSTEM overrides the desired state for %s; "+
+	all := report.List(alteredWarning+" %s; "+
 		"run ALTER SYSTEM RESET and reload, or change the desired state",
 		conf.Overridden(e.data.ReadFile(conf.AutoName), wanted))
 	if data, err := e.data.Path(); err == nil && st.Primary && !in.Replica && fsutil.HasAny(data, control.StandbySignal) {

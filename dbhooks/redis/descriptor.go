@@ -2,6 +2,7 @@ package redis
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -12,6 +13,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/engine"
+	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/model"
 )
 
@@ -30,6 +32,7 @@ func Descriptor() engine.Descriptor {
 		Keys: []string{
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName, "sentinel_listen",
 		},
+		CheckParameter:     checkParameter,
 		Warnings:           warnWithoutPassword,
 		Installed:          findInstalled,
 		Packages:           usualPackages,
@@ -42,6 +45,13 @@ func Descriptor() engine.Descriptor {
 		IgnoredConfig: ignoredConfig,
 		ConnectHint:   "if Redis listens only on loopback or a Unix socket, set database.connect",
 	}
+}
+
+func checkParameter(_, name, value string) error {
+	if wrong := conf.RefusedParameters(map[string]string{name: value}); len(wrong) > 0 {
+		return errors.New(wrong[0])
+	}
+	return nil
 }
 
 func warnWithoutPassword(s engine.Service) []string {

@@ -123,6 +123,7 @@ func (m *monitor) status(ctx context.Context, st datadir.State, out model.Instan
 	out.Fork = in.Fork()
 	out.Replicas, out.Blockers = in.Replicas()
 	out.Work, out.Warnings, out.Differs = m.persistence.Work(in), m.drift.Warnings(in), m.drift.Differs(in)
+	out.Overridden = m.drift.Overridden()
 	out.Volatile = m.drift.Volatile()
 	out.Advice = m.drift.Advice()
 	if in.Master() {

@@ -217,7 +217,7 @@ var folders = []struct {
 		pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "major", pg + "monitor",
 		pg + "pgbackrest", pg + "postmaster", pg + "preflight", pg + "repair", pg + "replication", pg + "report",
 		pg + "reserve", pg + "server", pg + "serverconf", pg + "session", pg + "slotcopy", pg + "standby",
-		pg + "subprocess", "internal/backupstore", "internal/dbca", "model",
+		pg + "subprocess", "internal/backupstore", "internal/dbca", "internal/wait", "model",
 	}},
 	{rd + "conf", []string{"internal/text", "model"}},
 	{rd + "binaries", []string{"dbhooks", "model"}},
@@ -288,6 +288,7 @@ var folders = []struct {
 	}},
 
 	{"agent/plan/assess", []string{"model"}},
+	{"agent/plan/effect", []string{"agent/plan/assess", "model", "upgrade"}},
 	{"agent/plan/election", []string{"agent/state/ancestry", "model", "model/remedy", "upgrade"}},
 	{plan + "steplog", []string{"agent/state/ancestry", "model"}},
 	{plan + "facts", []string{
@@ -312,7 +313,7 @@ var folders = []struct {
 		"agent/state", "agent/state/proof", "model", "upgrade",
 	}},
 
-	{"render", []string{"agent/plan/assess", "agent/state/ancestry", "agent/state/proof", "model", "upgrade"}},
+	{"render", []string{"agent/plan/assess", "agent/plan/effect", "agent/state/ancestry", "agent/state/proof", "model", "upgrade"}},
 
 	{"agent/telemetry", []string{
 		"agent/plan/assess", "agent/state/ancestry", "internal/wait", "model", "render",
@@ -403,7 +404,7 @@ var folders = []struct {
 	{"agent/runner/fake", nil},
 	{"agent/setup", []string{"agent/config", "dbhooks/builtin", "dbhooks/engine", "dbhooks/handback", "model"}},
 
-	{"apiserver/fleet", []string{"agent/plan/assess", "agent/state/ancestry", "model", "render"}},
+	{"apiserver/fleet", []string{"agent/plan/assess", "agent/plan/effect", "agent/state/ancestry", "model", "render"}},
 	{"apiserver/dashboard", []string{"apiserver/fleet", "model", "render"}},
 	{"apiserver/fleetstore", []string{"apiserver/fleet", "model"}},
 	{"apiserver/provision", []string{"model"}},
@@ -431,7 +432,7 @@ var folders = []struct {
 		"agent", "agent/config", "agent/installer", "agent/setup", "dbhooks/builtin", "model", "upgrade/install",
 	}},
 	{cmd + "support/review", []string{
-		"agent/plan/assess", cmd + "support/clients", "dbhooks/builtin", "model", "render", "upgrade",
+		"agent/plan/assess", "agent/plan/effect", cmd + "support/clients", "dbhooks/builtin", "model", "render", "upgrade",
 	}},
 	{cmd + "support/onhost", []string{
 		"agent", "agent/config", "agent/database", "agent/installer", "agent/rpc", cmd + "cli",
@@ -452,11 +453,12 @@ var folders = []struct {
 	}},
 	{cmd + "support/view", []string{
 		"agent/plan/assess", "agent/rpc", "agent/source", "apiserver/fleet", cmd + "cli", cmd + "contexts",
-		"internal/text/redact", "model", "render",
+		"agent/plan/effect", "internal/text/redact", "model", "render",
 	}},
 	{cmd + "commands/changes", []string{
 		"agent/config", "agent/identity", "agent/installer", "agent/plan", "agent/plan/assess", "agent/rpc",
 		"agent/setup", "agent/source", "apiserver", "apiserver/fleet", cmd + "cli", cmd + "contexts",
+		"agent/plan/effect", "agent/state",
 		cmd + "support/clients", cmd + "support/edit", cmd + "support/host", cmd + "support/onhost",
 		cmd + "support/preview", cmd + "support/quickstart", cmd + "support/turn", cmd + "support/view",
 		"dbhooks", "dbhooks/builtin", "dbhooks/engine", "internal/remote", "internal/text",

@@ -40,7 +40,7 @@ type ClusterInfoPublisher struct {
 	SecretsDir string
 	// Trusts reports whether the settings of the active desired state may be passed on.
 	Trusts func(model.State) bool
-	// Changed is called when Paused may have become true.
+	// Changed is called when Paused may have become true, or Generation has changed.
 	Changed func()
 	Log     *slog.Logger
 
@@ -48,7 +48,11 @@ type ClusterInfoPublisher struct {
 	failing  bool
 	notified map[string]*dbhooks.ClusterInfo // by service
 	paused   atomic.Bool
+	passed   atomic.Uint64
 }
+
+// Generation returns the generation of the desired state that all engines have been informed of.
+func (p *ClusterInfoPublisher) Generation() uint64 { return p.passed.Load() }
 
 // Paused reports whether all engines have been informed of a pause.
 func (p *ClusterInfoPublisher) Paused() bool { return p.paused.Load() }
@@ -109,7 +113,11 @@ func (p *ClusterInfoPublisher) Publish(ctx context.Context) {
 	}
 	p.failing = err != nil
 	p.paused.Store(err == nil && s.Unmanaged != nil)
-	if s.Unmanaged != nil {
+	before := p.passed.Load()
+	if err == nil && trusted && s.Accepted != nil {
+		p.passed.Store(s.Accepted.Document.Generation)
+	}
+	if s.Unmanaged != nil || p.passed.Load() != before {
 		p.Changed()
 	}
 }

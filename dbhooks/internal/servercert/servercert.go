@@ -4,6 +4,7 @@ package servercert
 
 import (
 	"crypto/x509"
+	"fmt"
 	"net"
 	"strings"
 	"time"
@@ -42,6 +43,7 @@ func Describe(chain []*x509.Certificate, address string, managed *dbhooks.Manage
 	status := model.TLSStatus{Ends: FirstExpiry(chain, clientFile, caFile)}
 	if len(chain) > 0 {
 		status.Names = strings.Join(chain[0].DNSNames, " ")
+		status.Addresses = strings.Trim(fmt.Sprint(chain[0].IPAddresses), "[]")
 	}
 	if host, _, _ := net.SplitHostPort(address); len(chain) > 0 && managed != nil {
 		status.Issuer = dbca.Issuer(chain[0], host, managed.Trusted, time.Now())

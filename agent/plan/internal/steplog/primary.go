@@ -161,14 +161,23 @@ func (l Log) LastCandidateCheck(node model.NodeID) *model.Step {
 // LastSyncCount returns the number of synchronous replicas that the primary's last successful sync
 // step or promotion set.
 func (l Log) LastSyncCount() (count int, known bool) {
-	last := l.newest(func(st *model.Step) bool {
+	if last := l.lastSync(); last != nil {
+		return last.Args.Sync.Replicas, true
+	}
+	return 0, false
+}
+
+// LastSyncWasDefault reports whether the primary was last given the default durability.
+func (l Log) LastSyncWasDefault() bool {
+	last := l.lastSync()
+	return last != nil && last.Args.Sync.Default
+}
+
+func (l Log) lastSync() *model.Step {
+	return l.newest(func(st *model.Step) bool {
 		return st.Node == l.state.Primary.Node && (st.Op == model.OpSync || st.Op == model.OpPromote) &&
 			st.Args.Sync != nil && st.Outcome.Done()
 	})
-	if last == nil {
-		return 0, false
-	}
-	return last.Args.Sync.Replicas, true
 }
 
 // FailedPromotions returns the attempts to promote or unfence the primary that have failed in its

@@ -30,9 +30,9 @@ var ExitStatuses = []struct {
 	Code int
 	Text string
 }{
-	{ExitOK, "success; for `rollout status --watch`, the rollout is complete"},
+	{ExitOK, "success; for `rollout status --watch`, the rollout is complete and its changes are in effect"},
 	{ExitFailed, "the operation failed. `rollout status`: the rollout was rolled back, halted or " +
-		"superseded, a preflight check failed, or --watch timed out. `clusters --fail-on`: a cluster " +
+		"superseded, a preflight check failed, a key cannot take effect, or --watch timed out. `clusters --fail-on`: a cluster " +
 		"needs attention"},
 	{ExitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
 	{ExitUnreachable, "the agent or the Raft leader is unreachable"},

@@ -33,7 +33,7 @@ var keyChoices = map[string][]any{
 	"database.supervisor":    {config.SupervisorProcess, config.SupervisorSystemd},
 	"database.failover.mode": {model.FailoverManual, model.FailoverAutomatic},
 	"database.durability": {
-		model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal,
+		model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal, model.DurabilityDefault,
 	},
 	"rollout.onFailure":       {model.FailureRevert, model.FailureHalt},
 	"rollout.finalize":        {model.FinalizeAutomatic, model.FinalizeManual},

@@ -69,6 +69,14 @@ type overridden struct {
 // isRecent reports whether the result still applies. Nothing is compared during a pause.
 func (o overridden) isRecent() bool { return time.Since(o.at) < 2*compareEvery }
 
+// Overridden returns the warnings about parameters that are not in effect.
+func (w *Watcher) Overridden() []string {
+	if last := w.overridden.Load(); last.isRecent() {
+		return last.warnings
+	}
+	return nil
+}
+
 // Warnings notes the settings that INFO shows, and returns the warnings for Status.
 func (w *Watcher) Warnings(in info.Fields) []string {
 	w.program.Store(in["executable"])

@@ -85,6 +85,8 @@ func (w *Watcher) tendTLS(ctx context.Context, last model.Instance) error {
 		}
 	}
 	if status, failed := w.observeTLS(ctx, cluster.TLS); failed == nil {
+		open := w.dialer.SecondPort()
+		status.Port, status.Only = open.Port, open.Only
 		v.status = &status
 	} else if !w.dialer.UsesTLS() && (second.Port == "" || session.IsNotListening(failed)) {
 		v.status = &model.TLSStatus{Unverified: true}

@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/source"
+	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/contexts"
 	"ferryman/cmd/agent/internal/support/edit"
@@ -142,6 +143,9 @@ func (k *clusterCreator) run() error {
 		return err
 	}
 	doc, err := source.Parse([]byte(order.Desired), "the desired state")
+	if err == nil && (p.ID == "" || order.Desired != p.Desired) { // a new cluster would reject it
+		err = state.CheckApplicable(model.State{}, model.View{}, doc)
+	}
 	if err != nil {
 		return cli.InvalidInput(err)
 	}

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/plan/effect"
 	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/contexts"
-	"ferryman/cmd/agent/internal/support/clients"
 	"ferryman/cmd/agent/internal/support/quickstart"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/remote"
@@ -31,6 +31,7 @@ func (k *clusterCreator) await() error {
 	if err != nil {
 		return err
 	}
+	var watch effectWatch
 	shown := map[string]time.Time{}
 	say := func(text string) {
 		if key := quickstart.WithoutFigures(text); time.Since(shown[key]) > time.Minute {
@@ -73,6 +74,9 @@ func (k *clusterCreator) await() error {
 				"and repeat the command", model.Brief(part.Reason), k.name)
 		}
 		if why := whyNotReady(r); why != "" {
+			if _, err := watch.observe(r, func(g effect.Gap) bool { return g.String() == why }); err != nil {
+				return fmt.Errorf("%w; then repeat the command", err)
+			}
 			say(why)
 			continue
 		} else if errors.Is(err, remote.ErrOtherCluster) || errors.Is(err, model.ErrRefused) {
@@ -137,7 +141,7 @@ func whyNotReady(r model.Report) string {
 		return "the desired state was rejected: " + s.Refused.Reason
 	case hosts != nil && hosts.Problem != "":
 		return hosts.Problem
-	case s.Accepted == nil || quickstart.MissingNodes(s) > 0:
+	case s.Accepted == nil || s.MissingNodes() > 0:
 		return "waiting for the other hosts"
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
@@ -149,14 +153,15 @@ func whyNotReady(r model.Report) string {
 	switch {
 	case w.Status != model.WritesAvailable:
 		return "the database accepts no writes yet: " + w.Reason
-	case len(clients.Uncertified(s)) > 0:
-		return "waiting for the servers' certificates"
 	case backups != nil && len(backups.Problems) > 0:
 		return backups.Problems[0]
 	case backups != nil && (backups.Last == nil || backups.Verified == nil && s.BackupPolicy().VerifyEvery != model.Never):
 		return "waiting for the first backup and its test restore"
-	case s.Accepted.Document.DNS != model.DNSPolicy{} && r.View.DNS.Updated.IsZero():
-		return "waiting for the names in DNS; `ferryman status --context " + model.ClusterName(s.Cluster) + "` shows why"
+	}
+	for _, g := range effect.Gaps(r) {
+		if g.Key != "database.failover.mode" || len(s.Members) >= 3 { // a small cluster is ready without
+			return g.String()
+		}
 	}
 	return ""
 }

@@ -13,6 +13,7 @@ import (
 
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
+	"ferryman/agent/state"
 	"ferryman/apiserver"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
@@ -60,6 +61,9 @@ func validateDocument(c *cobra.Command, name string, strict bool) error {
 	}
 	if why := expiryWarning(doc); why != "" {
 		return cli.InvalidInput(fmt.Errorf("%s: %s", name, why))
+	}
+	if err := state.CheckApplicable(model.State{}, model.View{}, doc); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
 	}
 	warnings := source.Warnings(doc)
 	if base := filepath.Base(name); name != "-" && !strings.HasPrefix(base, "desired.") {

@@ -39,9 +39,10 @@ type desiredEditor struct {
 	onDisk []byte       // its content when editing began
 	before model.Report // the cluster when editing began
 
-	blocked   bool   // a preflight check has failed for the text that was last reviewed
-	stops     bool   // that text has `stopped: true`
-	published uint64 // the generation that the cluster has accepted from this command
+	keys      []string // those that the command has set
+	blocked   bool     // a preflight check has failed for the text that was last reviewed
+	stops     bool     // that text has `stopped: true`
+	published uint64   // the generation that the cluster has accepted from this command
 }
 
 func desiredEditCommand() *cobra.Command {

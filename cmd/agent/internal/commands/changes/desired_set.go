@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"ferryman/agent/plan/effect"
 	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
@@ -27,7 +28,8 @@ For backups, TLS, access rules and other protections, --unset writes the value t
 
 The command exits with 4 and changes nothing if a preflight check fails, if someone else
 changes the desired state meanwhile, or if --if-generation is not the active generation.
-With --wait, it withdraws stopped=true if the cluster refuses to stop.`,
+With --wait, it exits with 0 once the nodes report these keys in effect, and with 1 if that needs
+an operator. It withdraws stopped=true if the cluster refuses to stop.`,
 		Example: `ferryman desired set database.durability=required database.parameters.work_mem=64MB --wait
 ferryman desired set 'backups={repository: {path: /mnt/backups}}' --if-generation 7
 ferryman desired set --unset nodeSettings.n3`,
@@ -58,8 +60,10 @@ ferryman desired set --unset nodeSettings.n3`,
 				if err := e.assign(changes); err != nil || !wait {
 					return err
 				}
-				if stopped, err := e.followShutdown(); err != nil || stopped {
+				if stopped, err := e.followShutdown(); err != nil {
 					return err
+				} else if stopped {
+					return e.checkNothingAwaitsStart()
 				}
 				return e.followRollout()
 			})
@@ -68,7 +72,7 @@ ferryman desired set --unset nodeSettings.n3`,
 	c.Flags().StringArrayVar(&unset, "unset", nil, "remove this `key` (repeatable)")
 	c.Flags().Uint64Var(&expected, "if-generation", 0, "change nothing unless this generation is the active one")
 	c.Flags().BoolVar(&e.dry, "dry-run", false, "show the changes and their effects without making them")
-	c.Flags().BoolVar(&wait, "wait", false, "follow the rollout, and exit with its result")
+	c.Flags().BoolVar(&wait, "wait", false, "follow the rollout, and wait until the keys are in effect")
 	return c
 }
 
@@ -77,6 +81,9 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	original, err := e.startingText()
 	if err != nil {
 		return err
+	}
+	for _, change := range changes {
+		e.keys = append(e.keys, change.Key)
 	}
 	active := e.before.State.Accepted
 	if draft, err := source.Parse(original, e.path); err == nil && active != nil && !active.Implicit &&
@@ -116,14 +123,21 @@ func (e *desiredEditor) assignAsMessages(changes ...edit.Assignment) error {
 	return e.assign(changes)
 }
 
+// watch returns a watch for the keys that the command has published.
+func (e *desiredEditor) watch() watchedRollout {
+	return watchedRollout{generation: e.published, effect: effectWatch{keys: e.keys}}
+}
+
 // awaitRollout is followRollout with one message for each event, instead of the whole status.
 // It returns early if enough, which may be nil, accepts a report.
 func (e *desiredEditor) awaitRollout(enough func(model.Report) bool) error {
-	w := watchedRollout{generation: e.published}
+	w := e.watch()
 	w.published = func() fleet.Desired { return w.localFile(&e.Console) }
 	return follow(e.cmd, &e.Console, e.client, e.before.State.LastEvent, model.RuleUpgrade, func(r model.Report) (bool, error) {
-		done, err := w.done(r)
-		return done || enough != nil && enough(r), err
+		if enough != nil && enough(r) {
+			return true, nil
+		}
+		return w.done(r)
 	})
 }
 
@@ -143,6 +157,18 @@ func (e *desiredEditor) followShutdown() (stopped bool, err error) {
 		cli.Say(e.cmd, "the cluster is stopped; changes are rolled out after it has started")
 	}
 	return stopped, err
+}
+
+// checkNothingAwaitsStart returns an error if the command has set keys that cannot take effect
+// while the cluster is stopped.
+func (e *desiredEditor) checkNothingAwaitsStart() error {
+	r, err := e.Report(e.cmd, e.client)
+	for _, g := range effect.Gaps(r) {
+		if g.Concerns(e.keys) {
+			err = errors.Join(err, errors.New(g.String()))
+		}
+	}
+	return err
 }
 
 // withdrawStop removes a refused `stopped: true`, which would stop the cluster whenever the cause
@@ -166,7 +192,7 @@ func (e *desiredEditor) followRollout() error {
 	if err != nil {
 		return err
 	}
-	status := rolloutStatusCommand()
+	status := rolloutStatusCommand(e.keys...)
 	status.SilenceErrors, status.SilenceUsage = true, true
 	status.SetOut(e.cmd.OutOrStdout())
 	status.SetErr(e.cmd.ErrOrStderr())

@@ -16,6 +16,7 @@ import (
 	"ferryman/render"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/plan/effect"
 	"github.com/spf13/cobra"
 )
 
@@ -139,6 +140,7 @@ func checkPassMayBegin(r model.Report) error {
 }
 
 func passResult(generation uint64) func(model.Report) (bool, error) {
+	w := effectWatch{keys: []string{"hosts.generation"}}
 	return func(r model.Report) (bool, error) {
 		switch pass := r.State.Pass; {
 		case pass == nil || pass.Generation < generation:
@@ -150,7 +152,7 @@ func passResult(generation uint64) func(model.Report) (bool, error) {
 		case r.State.HostsHalt != nil:
 			return true, errors.New(r.State.HostsHalt.String())
 		default:
-			return !pass.Open(), nil
+			return w.observe(r, isOutsideRollout)
 		}
 	}
 }
@@ -165,23 +167,21 @@ func (r stopRefusal) Error() string { return string(r) }
 func shutdownResult(generation uint64, stop bool) func(model.Report) (bool, error) {
 	var started time.Time
 	return func(r model.Report) (bool, error) {
-		refusal := slices.IndexFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "shutdown-refused" })
+		gaps := slices.DeleteFunc(effect.Gaps(r), func(g effect.Gap) bool { return g.Key != "stopped" })
 		switch s := r.State; {
 		case s.Accepted == nil || s.Accepted.Document.Generation < generation:
 			return false, nil
 		case s.WantsStop() != stop:
 			return true, errors.New("a newer desired state has reverted `stopped`")
-		case !stop && (s.Shutdown != nil || s.Standby != nil || assess.Writes(r).CanCommit()):
-			return s.Shutdown == nil, nil
-		case !stop: // the primary may be about to open
+		case len(gaps) > 0 && gaps[0].Stuck:
+			return true, stopRefusal(gaps[0].Cause + "; " + gaps[0].Remedy)
+		case len(gaps) > 0 || stop || s.Standby != nil || assess.Writes(r).CanCommit():
+			return len(gaps) == 0, nil
+		default: // the primary may be about to open
 			if started = cmp.Or(started, r.Time); r.Time.Sub(started) < time.Minute {
 				return false, nil
 			}
 			return true, errors.New("the cluster has been started, but accepts no writes: " + assess.Writes(r).Reason)
-		case refusal >= 0:
-			return true, stopRefusal(r.Decision.Waits[refusal].Reason)
-		default:
-			return s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped, nil
 		}
 	}
 }

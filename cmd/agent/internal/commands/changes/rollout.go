@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/plan/effect"
 	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/view"
@@ -38,18 +39,18 @@ func rolloutCommand() *cobra.Command {
 	)
 }
 
-func rolloutStatusCommand() *cobra.Command {
+// rolloutStatusCommand returns `rollout status`. Its watch waits for keys, if there are any.
+func rolloutStatusCommand(keys ...string) *cobra.Command {
 	var v view.Viewer
-	var w watchedRollout
+	w := watchedRollout{effect: effectWatch{keys: keys}}
 	var file string
 	c := &cobra.Command{Use: "status", Short: "Show the progress of the rollout", Args: cobra.NoArgs,
 		Long: `Show the progress of the rollout, its current step, and what it is waiting for.
 
-With --watch, the command exits with 0 when the rollout completes, and with 1 if it
-is rolled back, superseded or halted. It also waits until database.durability is in
-effect and, for a database with roles, until services have been added or removed, and
-for backups.bootstrap. It exits with 5 once a major upgrade is rehearsed and needs
-approval.
+With --watch, the command exits with 0 when the rollout is complete and the nodes
+report its changes in effect. It exits with 1 if the rollout is rolled back,
+superseded or halted, or if a changed key cannot take effect without an operator.
+It exits with 5 once a major upgrade is rehearsed and needs approval.
 
 Just after you publish a desired state, the latest rollout is still the previous
 one. Use --generation or --file to wait for the new rollout and its result. The
@@ -111,7 +112,8 @@ func rolloutData(r model.Report) any {
 		Waits       []model.Wait                `json:"waits"`
 		Major       *model.MajorUpgrade         `json:"major,omitempty"`
 		WayBack     *model.WayBack              `json:"wayBack,omitempty"`
+		NotInEffect []effect.Gap                `json:"notInEffect,omitempty"`
 	}{r.State.Rollout, r.State.Stale(), r.State.Paused, r.State.Frozen, r.State.Quarantined,
 		slices.DeleteFunc(append([]model.Step{}, r.State.Steps...), func(s model.Step) bool { return !s.Open() }),
-		append([]model.Wait{}, r.Decision.Waits...), r.State.Major, r.WayBack()}
+		append([]model.Wait{}, r.Decision.Waits...), r.State.Major, r.WayBack(), effect.Gaps(r)}
 }

@@ -15,7 +15,6 @@ import (
 	"ferryman/model"
 	"ferryman/render"
 
-	"ferryman/agent/plan/assess"
 	"github.com/spf13/cobra"
 )
 
@@ -36,10 +35,8 @@ type watchedRollout struct {
 	settled time.Time
 	awaited bool // the cluster has been seen with an older generation
 	started bool // the generation's rollout has been seen
-	// restoring is set once a pending backups.bootstrap is seen, and cleared when writes work.
-	restoring bool
-	// durability is why the finished rollout's durability was not in effect in the last report.
-	durability string
+	// effect takes over once the rollout is complete.
+	effect effectWatch
 	// unapproved is set if the last report showed a major upgrade awaiting approval. undoing is set
 	// once a report has shown the upgrade being undone.
 	unapproved, undoing bool
@@ -98,10 +95,14 @@ func (w *watchedRollout) unfinished() string {
 	if w.generation > 0 && !w.started {
 		return fmt.Sprintf("the rollout of generation %d did not start", w.generation)
 	}
-	return cmp.Or(w.durability, "the rollout did not finish")
+	if gaps := w.effect.pending; len(gaps) > 0 && !gaps[0].InRollout {
+		return fmt.Sprintf("%s did not take effect (%s)", gaps[0].Key, gaps[0].Cause)
+	}
+	return "the rollout did not finish"
 }
 
-// done reports whether the watched rollout has finished, with an error unless it completed.
+// done reports whether the watched rollout has finished, with an error unless it has completed and
+// its keys are in effect.
 func (w *watchedRollout) done(r model.Report) (bool, error) {
 	if early, err := w.notStarted(r); early {
 		return err != nil, err
@@ -116,14 +117,14 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 	if w.generation > 0 && w.opened.IsZero() && now.Generation != w.generation {
 		for _, old := range slices.Backward(r.State.Past) {
 			if old.Generation == w.generation {
-				return true, rolloutResult(old)
+				return w.earlierResult(r, old)
 			}
 		}
 	}
 	if !w.opened.IsZero() && (now == nil || !now.Opened.Equal(w.opened)) {
 		for _, old := range r.State.Past {
 			if old.Opened.Equal(w.opened) {
-				return true, rolloutResult(old)
+				return w.earlierResult(r, old)
 			}
 		}
 		return true, cli.Exitf(cli.ExitFailed, "the rollout was superseded; see `ferryman rollout history`")
@@ -137,16 +138,12 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 		} else if err := checkNotRejected(r); before && err != nil {
 			return true, err
 		}
-		err := rolloutResult(*now)
-		w.restoring = r.State.AwaitsBootstrap() || w.restoring && assess.Writes(r).Status == model.WritesUnavailable
-		if err != nil || render.IsScaling(r.State) || w.restoring {
-			return err != nil, err
+		if err := rolloutResult(*now); err != nil {
+			return true, err
+		} else if r.State.Stale() {
+			return w.effect.observeEarlier(r)
 		}
-		if pending, err := awaitsPoolers(r); pending {
-			return err != nil, err
-		}
-		w.durability, err = pendingDurability(r)
-		return err != nil || w.durability == "", err
+		return w.effect.observe(r, everyGap)
 	}
 	w.opened = now.Opened
 	for _, p := range model.Parts {
@@ -158,7 +155,16 @@ func (w *watchedRollout) done(r model.Report) (bool, error) {
 			"once the cause is fixed, `ferryman rollout continue` retries; `ferryman rollout abort` rolls back",
 			now.Generation, p, model.Brief(part.Reason))
 	}
-	return false, nil
+	_, err := w.effect.observe(r, isInRollout)
+	return err != nil, err
+}
+
+// earlierResult is done for a watched rollout that another has followed.
+func (w *watchedRollout) earlierResult(r model.Report, old model.Rollout) (bool, error) {
+	if err := rolloutResult(old); err != nil {
+		return true, err
+	}
+	return w.effect.observeEarlier(r)
 }
 
 // checkNotRejected returns an error if the newest desired state was rejected.

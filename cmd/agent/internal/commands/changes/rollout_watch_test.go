@@ -9,7 +9,6 @@ import (
 	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
-	"ferryman/render"
 )
 
 func TestWatchRejectsReusedGeneration(t *testing.T) {
@@ -205,66 +204,30 @@ func TestWatchReportsUnparsableDesiredState(t *testing.T) {
 		t.Errorf("a watch that begins after the previous rollout: got %t, %v; want a refusal", over, err)
 	}
 }
-
-func TestIsScaling(t *testing.T) {
+func TestWatchFailsOnlyForItsOwnKeys(t *testing.T) {
 	t.Parallel()
-	topology := &model.Topology{Roles: []model.RoleTraits{{Name: "sql"}}, Services: []model.Placement{{Role: "sql"}}}
-	for count, want := range map[int]bool{1: false, 2: true} {
-		s := model.State{Topology: topology, Accepted: &model.Accepted{}}
-		s.Accepted.Document.Database.Roles = map[string]model.RoleSpec{"sql": {Count: count}}
-		if got := render.IsScaling(s); got != want {
-			t.Errorf("one service, %d desired: got %t", count, got)
-		}
-	}
-}
-
-func TestWatchWaitsForDurability(t *testing.T) {
-	t.Parallel()
-	const waits = -1
-	required, preferred := model.DurabilityRequired, model.DurabilityPreferred
 	for name, test := range map[string]struct {
-		durability                    model.Durability
-		reported, committed, failures int
-		streams                       bool
-		want                          int
+		set, changed []string
+		want         int
 	}{
-		"in effect":                     {required, 1, 1, 0, true, cli.ExitOK},
-		"not applied yet":               {required, 0, 0, 1, true, waits},
-		"no replica has caught up":      {required, 1, 0, 0, true, waits},
-		"cannot be applied":             {required, 0, 0, maxSyncFailures, true, cli.ExitFailed},
-		"preferred with a replica":      {preferred, 0, 0, 0, true, waits},
-		"preferred without a replica":   {preferred, 0, 0, 0, false, cli.ExitOK},
-		"local while commits wait":      {model.DurabilityLocal, 1, 0, 0, true, waits},
-		"left to the server's settings": {"", 1, 0, 0, true, cli.ExitOK},
+		"the command sets nodes":       {[]string{"nodes"}, []string{"rollout.bake"}, cli.ExitFailed},
+		"it sets another key":          {[]string{"rollout.bake"}, []string{"nodes"}, cli.ExitOK},
+		"the generation changes nodes": {nil, []string{"nodes"}, cli.ExitFailed},
+		"it changes another key":       {nil, []string{"rollout.bake"}, cli.ExitOK},
+		"it is the first":              {nil, nil, cli.ExitOK},
 	} {
-		node := func(address string, in model.Instance) model.NodeView {
-			return model.NodeView{Reachable: true, Status: model.NodeStatus{Services: []model.ServiceStatus{{
-				Service: model.Service{Address: address}, Instance: in, Traits: model.Traits{Ops: []model.Op{model.OpSync}},
-			}}}}
+		r := model.Report{Time: time.Now(), View: model.View{Hosts: model.HostsView{None: true}}, State: model.State{
+			Rollout:  &model.Rollout{Generation: 8, Ended: time.Now()},
+			Accepted: &model.Accepted{Document: model.Document{Generation: 8, Nodes: 5}, Changed: test.changed},
+		}}
+		w := watchedRollout{generation: 8, effect: effectWatch{keys: test.set}}
+		if over, err := w.done(r); over != (test.want == cli.ExitOK) || err != nil {
+			t.Errorf("%s: the first report gives %t, %v", name, over, err)
 		}
-		r := model.Report{
-			State: model.State{
-				Rollout:  &model.Rollout{Generation: 8, Ended: time.Now()},
-				Accepted: &model.Accepted{Document: model.Document{Generation: 8, Database: model.Database{Durability: test.durability}}},
-				Primary:  model.Primary{Node: "n1", Epoch: 1, SyncReplicas: test.committed},
-				Members:  map[model.NodeID]model.Member{"n1": {}, "n2": {}},
-			},
-			View: model.View{Nodes: map[model.NodeID]model.NodeView{
-				"n1": node("n1:1", model.Instance{Writable: true, SyncReplicas: test.reported, Replicas: []string{"n2:1"}}),
-				"n2": node("n2:1", model.Instance{Streaming: test.streams}),
-			}},
-		}
-		for range test.failures {
-			r.State.Steps = append(r.State.Steps,
-				model.Step{Op: model.OpSync, Node: "n1", Outcome: &model.Outcome{Status: model.StatusFailed}})
-		}
-		var status cli.ExitError
-		over, err := (&watchedRollout{generation: 8}).done(r)
-		if errors.As(err, &status); !over {
-			status.Code = waits
-		}
-		if status.Code != test.want {
-			t.Errorf("%s: got %d, %v; want %d", name, status.Code, err, test.want)
+		r.Time = r.Time.Add(stuckFor)
+		if over, err := w.done(r); !over || (err != nil) != (test.want != cli.ExitOK) ||
+			err != nil && !strings.Contains(err.Error(), "nodes is not in effect") {
+			t.Errorf("%s: got %t, %v; want exit status %d", name, over, err, test.want)
 		}
 	}
 }

@@ -118,7 +118,7 @@ func (u *upgrader) upgradeMajor(label string, r model.Release) error {
 
 // followUpgrade prints the progress of an approved upgrade, and returns the result of its rollout.
 func (u *upgrader) followUpgrade(rehearsed model.State) error {
-	progress, watch, seen := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}, rehearsed.LastEvent
+	progress, watch, seen := progressLog{cmd: u.cmd}, u.watch(), rehearsed.LastEvent
 	last, err := u.Await(u.cmd, u.client, 0, func(r model.Report) (bool, error) {
 		if render.AwaitsApproval(r.State) && r.State.LastEvent <= rehearsed.LastEvent { // older than the approval
 			return false, nil
@@ -151,7 +151,7 @@ func (u *upgrader) followUpgrade(rehearsed model.State) error {
 // awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints
 // its findings. It ignores the upgrade with the ID failedBefore, which is being repeated.
 func (u *upgrader) awaitRehearsal(failedBefore uint64) (model.Report, error) {
-	progress, watch := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}
+	progress, watch := progressLog{cmd: u.cmd}, u.watch()
 	ours := func(s model.State) bool {
 		return s.Major != nil && s.Major.To.Generation == u.published && !s.Major.In(model.MajorRehearsing) &&
 			s.Major.ID != failedBefore

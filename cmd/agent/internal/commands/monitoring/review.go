@@ -21,8 +21,9 @@ func reviewCommand() *cobra.Command {
 	var v view.Viewer
 	var ignored []string
 	c := &cobra.Command{Use: "review", Short: "Check whether the cluster is ready for production", Args: cobra.NoArgs,
-		Long: `Check the cluster's health, failover mode, durability, votes, zones, backups and TLS, and name
-a remedy for each risk. Host names are resolved on one node only, so run the command on each.
+		Long: `Check the cluster's health, failover mode, durability, votes, zones, backups and TLS, and
+whether the desired state is in effect. Name a remedy for each risk.
+Host names are resolved on one node only, so run the command on each.
 
 The command changes nothing, and exits with 1 if it finds a risk.`,
 		RunE: func(c *cobra.Command, _ []string) error {

@@ -370,7 +370,7 @@ func (q *quickStart) adopt(client *rpc.ControlClient, r model.Report) error {
 
 // inviteOthers prints the tokens, and nothing else, to standard output.
 func (q *quickStart) inviteOthers(client *rpc.ControlClient, s model.State) error {
-	missing, command := quickstart.MissingNodes(s), "sudo ferryman quickstart --join "+q.Address+q.Instance().Flag()
+	missing, command := s.MissingNodes(), "sudo ferryman quickstart --join "+q.Address+q.Instance().Flag()
 	if missing == 0 {
 		return nil
 	}

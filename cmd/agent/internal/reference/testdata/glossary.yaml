@@ -248,6 +248,7 @@ status:
   crashed: When the server last began a crash recovery of its own, without having exited. A later time causes an event.
   lastError: Last fatal line in the log of a server that is down or cannot replicate.
   pid: Process ID of the server, if known.
+  overridden: Those of `warnings` that say that a parameter of the desired state is not in effect.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
   readOnly: Why a setting makes a writable primary reject ordinary writes. Causes no repair.

@@ -69,7 +69,7 @@ func AssignIn(s model.State, text []byte, changes []Assignment) ([]byte, error) 
 	}
 	var offs []Assignment
 	for _, o := range state.Omissions(s, doc) {
-		if slices.ContainsFunc(changes, func(a Assignment) bool { return a.Remove && touches(a.Key, o.Key) }) {
+		if slices.ContainsFunc(changes, func(a Assignment) bool { return a.Remove && model.KeysOverlap([]string{a.Key}, o.Key) }) {
 			offs = append(offs, Assignment{Key: o.Key, Value: o.Off})
 		}
 	}
@@ -77,11 +77,6 @@ func AssignIn(s model.State, text []byte, changes []Assignment) ([]byte, error) 
 		return text, nil
 	}
 	return Assign(text, offs)
-}
-
-// touches reports whether two keys are the same, or one is within the other.
-func touches(a, b string) bool {
-	return strings.HasPrefix(a+".", b+".") || strings.HasPrefix(b+".", a+".")
 }
 
 func (a Assignment) applyTo(node *yaml.Node) error {

@@ -42,6 +42,24 @@ func stateOf(t *testing.T, text string) model.State {
 	return model.State{Format: model.FormatSafeDefaults, Accepted: &model.Accepted{Document: parsed(t, []byte(text), nil)}}
 }
 
+func TestDurabilityCanBeUnset(t *testing.T) {
+	t.Parallel()
+	s := stateOf(t, protected)
+	s.LastStep = 1 // the nodes may have it
+	var unset []Assignment
+	for _, key := range []string{"durability", "syncReplicas", "syncAcrossZones"} {
+		unset = append(unset, Assignment{Key: "database." + key, Remove: true})
+	}
+	text, err := Assign([]byte(protected), unset)
+	if err := state.CheckOmissions(s, parsed(t, text, err)); !strings.Contains(fmt.Sprint(err), "`database.durability: default`") {
+		t.Errorf("for a mere omission: got %v", err)
+	}
+	text, err = AssignIn(s, []byte(protected), unset)
+	if doc := parsed(t, text, err); doc.Database.Durability != "" || state.CheckOmissions(s, doc) != nil {
+		t.Errorf("--unset has written\n%s", text)
+	}
+}
+
 func TestProtectionEndsOnlyExplicitly(t *testing.T) {
 	t.Parallel()
 	for key, advice := range map[string]string{

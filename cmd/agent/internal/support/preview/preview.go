@@ -48,7 +48,7 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	}
 	descriptor := builtin.Get(doc.Database.Engine)
 	from, to := old.Document.Database.Parameters, doc.Database.Parameters
-	err := checkParameters(descriptor, old.Document.Database, doc.Database)
+	err := cmp.Or(state.CheckApplicable(before, r.View, doc), checkSynchronous(descriptor, old.Document.Database, doc.Database))
 	if err != nil {
 		return Preview{}, err
 	}
@@ -97,17 +97,14 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	return p, err
 }
 
-// checkParameters returns the errors in new or changed parameters that would block the rollout on
-// every host.
-func checkParameters(descriptor engine.Descriptor, from, to model.Database) error {
+// checkSynchronous returns the new conflicts between the parameters and the durability, which would
+// block the rollout on every host.
+func checkSynchronous(descriptor engine.Descriptor, from, to model.Database) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(to.Parameters)) {
 		value := to.Parameters[name]
 		old, set := from.Parameters[name]
 		changed := !set || old != value
-		if changed && descriptor.CheckParameter != nil {
-			errs = append(errs, descriptor.CheckParameter("", name, value))
-		}
 		if (changed || from.Confirms() == 0) && to.Confirms() > 0 && descriptor.CheckSynchronous != nil {
 			errs = append(errs, descriptor.CheckSynchronous(name, value))
 		}

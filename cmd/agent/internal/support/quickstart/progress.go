@@ -26,8 +26,8 @@ func Progress(r model.Report, name string) (text string, done bool) {
 		return "the agent is reading the desired state" + withCause(r.View.Source.Error), false
 	case m.Witness:
 		return name + " is a witness", true
-	case len(s.Accepted.Document.Database.Roles) > 0 && MissingNodes(s) > 0 && !s.Initialised:
-		return fmt.Sprintf("%s has joined; the database will start when all hosts have (%d more)", name, MissingNodes(s)), true
+	case len(s.Accepted.Document.Database.Roles) > 0 && s.MissingNodes() > 0 && !s.Initialised:
+		return fmt.Sprintf("%s has joined; the database will start when all hosts have (%d more)", name, s.MissingNodes()), true
 	}
 	role := "healthy"
 	for _, svc := range view.Status.Services {
@@ -97,20 +97,6 @@ func withCause(cause string) string {
 		return ""
 	}
 	return ": " + model.Brief(cause)
-}
-
-// MissingNodes returns how many database nodes have yet to join.
-func MissingNodes(s model.State) int {
-	if s.Accepted == nil {
-		return 0
-	}
-	missing := s.Accepted.Document.Nodes
-	for _, m := range s.Members {
-		if !m.Witness && m.Want != model.WantLeaving {
-			missing--
-		}
-	}
-	return max(missing, 0)
 }
 
 // AwaitAgent returns once the agent answers or ctx is done. It fails if the unit has stopped

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"ferryman/cmd/agent/internal/support/clients"
-	"ferryman/render"
 )
 
 // reviewDNS adds what would keep clients from using one address while the hosts change.
@@ -18,11 +17,6 @@ func (r *reviewer) reviewDNS() {
 				"a provisioner replaces this cluster's hosts, and clients have no DNS name that outlasts them")
 		}
 		return
-	}
-	for _, w := range r.Decision.Waits {
-		if w.Code == "dns" {
-			r.add("names", "see `ferryman status`", "%s", render.PrintableLine(w.Cause()))
-		}
 	}
 	if r.State.Topology != nil {
 		return

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/plan/effect"
 	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 	"ferryman/render"
@@ -17,7 +18,7 @@ import (
 
 // Topics lists the values of Finding.Topic.
 var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names",
-	"source", "unreplicated"}
+	"source", "unreplicated", "desired"}
 
 // Finding is a risk and what to do about it.
 type Finding struct {
@@ -70,7 +71,27 @@ func Cluster(report model.Report) []Finding {
 	r.reviewBackups()
 	r.reviewTLS()
 	r.reviewDNS()
+	r.reviewGaps()
 	return r.findings
+}
+
+// reviewGaps adds the keys of the desired state that are not in effect. The other findings take the
+// desired state at its word.
+func (r *reviewer) reviewGaps() {
+	topics := map[string]string{"database.durability": "durability", "database.syncAcrossZones": "durability",
+		"database.failover": "failover", "database.tls": "tls", "backups": "backups", "dns": "names", "hosts": "hosts"}
+	for _, g := range effect.Gaps(r.Report) {
+		topic := "desired"
+		for key, name := range topics {
+			if model.KeysOverlap([]string{key}, g.Key) {
+				topic = name
+			}
+		}
+		if g.Key == "database.failover.mode" && r.View.Voters() < 3 {
+			continue // reviewVotes reports that
+		}
+		r.add(topic, render.PrintableLine(g.Remedy), "%s", render.PrintableLine(g.Condition()))
+	}
 }
 
 func (r *reviewer) members() []model.Member {
@@ -91,9 +112,6 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 	for _, problem := range v.Status.Problems {
 		add("health", "on %s: %s", problem)
 	}
-	if problem := render.PoolerProblem(v.Status); problem != "" {
-		add("health", "on %s: %s", problem)
-	}
 	if v.Status.ForgeableSource {
 		r.add("source", "use https:// in source.url, or sign the desired state and set source.trusted_keys",
 			"%s fetches unsigned desired states over http://, so anyone on the network path can make it run any program", name)
@@ -108,7 +126,9 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 			add("failover", "%s is promoted only by name: %s", why+"; use the same OS release on all hosts")
 		}
 		for _, warning := range svc.Instance.Warnings {
-			add("health", "on %s: %s", warning)
+			if !slices.Contains(svc.Instance.Overridden, warning) {
+				add("health", "on %s: %s", warning)
+			}
 		}
 		for _, warning := range render.DetailWarnings(svc.Instance.Detail, r.Time) {
 			r.add("health", "see `ferryman status`", "on %s: %s", name, render.PrintableLine(warning))

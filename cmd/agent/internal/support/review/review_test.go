@@ -126,6 +126,10 @@ func TestManagedCertificates(t *testing.T) {
 	r.State.DatabaseCA = &model.DatabaseCA{Current: "ca", Nodes: map[model.NodeID]model.CertifiedNode{}}
 	for id, m := range r.State.Members {
 		m.Services = []model.Service{{Address: m.Name + ":5432"}}
+		v := r.View.Nodes[id]
+		v.Status.Services = []model.ServiceStatus{{Service: m.Services[0], Unit: model.UnitState{Active: true},
+			Instance: model.Instance{Running: true, Initialised: true}}}
+		r.View.Nodes[id] = v
 		r.State.Members[id], r.State.DatabaseCA.Nodes[id] = m, model.CertifiedNode{Issuer: issuer, Address: m.Name + ":5432"}
 	}
 	for _, tt := range []struct {
@@ -133,7 +137,7 @@ func TestManagedCertificates(t *testing.T) {
 		want string
 	}{
 		{model.CertifiedNode{Issuer: issuer, Address: "n1:5432"}, "no host has the database CA's key"},
-		{model.CertifiedNode{Holds: issuer}, "n1 does not present Ferryman's certificate"},
+		{model.CertifiedNode{Holds: issuer}, "n1: the database does not present Ferryman's certificate"},
 	} {
 		r.State.DatabaseCA.Nodes["n1"] = tt.n1
 		if found := Cluster(r); strings.Count(topics(found), "tls") != 1 || !strings.Contains(fmt.Sprint(found), tt.want) {
@@ -145,7 +149,8 @@ func TestManagedCertificates(t *testing.T) {
 func TestUnprovenBackups(t *testing.T) {
 	r := cluster("a", "b", "c")
 	r.State.Accepted.Document.Backups = &model.BackupPolicy{}
-	r.State.Backups = &model.BackupState{NeedsProof: true, Catalog: model.Catalog{Backups: []model.Backup{{ID: "b1"}}}}
+	r.State.Backups = &model.BackupState{NeedsProof: true, Prepare: model.BackupAttempts{Step: 1},
+		Catalog: model.Catalog{Backups: []model.Backup{{ID: "b1"}}}}
 	if found := Cluster(r); len(found) != 1 || found[0].Remedy != "ferryman backups verify" ||
 		!strings.Contains(fmt.Sprint(found), "unproven") {
 		t.Errorf("got %+v, want unproven backups", found)
@@ -282,7 +287,11 @@ func TestParametersThatWereSizedForOtherHosts(t *testing.T) {
 
 func TestReviewDNS(t *testing.T) {
 	provisioned := func(r *model.Report) { r.View.Hosts = model.HostsView{Known: true, Names: []string{"n1"}} }
-	named := func(r *model.Report) { provisioned(r); r.State.Accepted.Document.DNS.Primary = "p.db.test" }
+	named := func(r *model.Report) {
+		r.View.DNS.Updated = time.Unix(1, 0)
+		provisioned(r)
+		r.State.Accepted.Document.DNS.Primary = "p.db.test"
+	}
 	certified := func(names string) func(*model.Report) {
 		return func(r *model.Report) {
 			named(r)
@@ -300,7 +309,7 @@ func TestReviewDNS(t *testing.T) {
 		{named, ""},
 		{certified("n2 *.db.test"), ""},
 		{certified("n2 *.test"), "on n2 is not valid for p.db.test"},
-		{func(r *model.Report) { named(r); r.Decision.Waits = []model.Wait{{Code: "dns", Reason: "refused"}} }, "refused"},
+		{func(r *model.Report) { named(r); r.View.DNS.Error = "refused" }, "refused"},
 		{func(r *model.Report) {
 			named(r)
 			r.State.Members["n1"] = model.Member{Services: []model.Service{{Address: "n1:5432"}}}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/cmd/agent/internal/support/clients"
 	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 	"ferryman/render"
@@ -133,10 +132,6 @@ func serviceName(m model.Member, svc model.ServiceStatus) string {
 }
 
 func (r *reviewer) reviewCA(ca *model.DatabaseCA) {
-	if nodes := clients.Uncertified(r.State); len(nodes) > 0 {
-		r.add("tls", "see `ferryman status`", "the database on %s does not present Ferryman's certificate, so a "+
-			"verifying client that tries it fails, and may not try the next host", strings.Join(nodes, ", "))
-	}
 	if !slices.ContainsFunc(r.members(), func(m model.Member) bool { return ca.Nodes[m.ID].Holds != "" }) {
 		r.add("tls", "run `ferryman certs database-ca --rotate`", "no host has the database CA's key, so no certificate can be issued")
 	}

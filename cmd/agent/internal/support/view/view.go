@@ -16,6 +16,7 @@ import (
 	"ferryman/render"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/plan/effect"
 	"github.com/spf13/cobra"
 )
 
@@ -241,6 +242,10 @@ func digest(r model.Report) string {
 	for _, w := range r.Decision.Waits {
 		waits = append(waits, w.Code, string(w.Node))
 	}
+	var gaps []string
+	for _, g := range effect.Gaps(r) {
+		gaps = append(gaps, g.Key, g.Node)
+	}
 	nodes := map[model.NodeID][2]bool{}
 	for id, n := range r.View.Nodes {
 		nodes[id] = [2]bool{n.Reachable, n.CaughtUp}
@@ -249,5 +254,5 @@ func digest(r model.Report) string {
 	if m := r.State.Major; m != nil {
 		phase = m.Phase
 	}
-	return fmt.Sprint(assess.Writes(r).Code, r.State.LastEvent, phase, r.View.Self, r.View.Raft, open, waits, nodes)
+	return fmt.Sprint(assess.Writes(r).Code, r.State.LastEvent, phase, r.View.Self, r.View.Raft, open, waits, nodes, gaps)
 }

@@ -1,0 +1,124 @@
+package effect
+
+import (
+	"cmp"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman/agent/plan/assess"
+	"ferryman/model"
+)
+
+// compareGenerations checks the keys that each agent passes on to its engine without a step.
+func (c *cluster) compareGenerations() {
+	for _, key := range []string{"nodeSettings", "database.protectLogicalSlots", "database.tls", "standby"} {
+		for _, m := range c.databases {
+			passed := c.View.Nodes[m.ID].Status.Generation
+			if passed != 0 && passed != c.doc.Generation && model.KeysOverlap(c.State.Accepted.Changed, key) && len(c.serving(m)) > 0 {
+				c.add(key, m.ID, settling, c.explain(m.ID, "desired state", "its agent has not passed the change on to the database"), "")
+			}
+		}
+	}
+}
+
+func (c *cluster) compareTLS() {
+	const managed = "database.tls.managed"
+	policy, verifiable := c.doc.Database.TLS, c.State.DatabaseCA.Verifiable()
+	for _, m := range c.databases {
+		for _, svc := range c.serving(m) {
+			add := func(key, word, cause string) {
+				c.add(key, m.ID, settling, c.explain(m.ID, word, cause), "", "database.tls")
+			}
+			tls := cmp.Or(svc.LastKnown().TLS, &model.TLSStatus{})
+			// An older agent reports neither the addresses nor the ports.
+			missing := slices.IndexFunc(policy.Names, func(name string) bool {
+				if ip := net.ParseIP(name); ip != nil {
+					return tls.Addresses != "" && !slices.Contains(strings.Fields(tls.Addresses), ip.String())
+				}
+				return tls.Names != "" && !tls.Covers(name)
+			})
+			switch {
+			case !policy.Managed && tls.Port != "":
+				add(managed, "database.tls.port", "port "+tls.Port+" is still open")
+			case !policy.Managed || !svc.LastKnown().Initialised:
+			case !slices.Contains(verifiable, svc.Address):
+				add(managed, "certificate", "the database does not present Ferryman's certificate, so clients that verify it fail")
+			case missing >= 0:
+				add("database.tls.names", "certificate", "the database's certificate is not valid for "+policy.Names[missing])
+			case tls.Addresses != "" && policy.Port != 0 && (tls.Port != strconv.Itoa(policy.Port) || tls.Only != policy.Only):
+				add("database.tls.port", "database.tls.port", "the database listens on other ports")
+			}
+		}
+	}
+}
+
+func (c *cluster) comparePoolers() {
+	policy := c.State.PoolerPolicy()
+	for _, m := range c.databases {
+		node := c.View.Nodes[m.ID]
+		switch pooler := node.Status.Pooler; {
+		case !node.Reachable:
+		case !policy.Enabled && pooler != nil:
+			c.add("database.pooler", m.ID, settling, cmp.Or(pooler.Problem, "the pooler is still running"), "")
+		case !policy.Enabled:
+		case pooler != nil && pooler.Problem != "":
+			c.add("database.pooler", m.ID, settling, pooler.Problem, "")
+		case !pooler.Serves() || !strings.HasSuffix(pooler.Address, ":"+strconv.Itoa(policy.Port)):
+			c.add("database.pooler", m.ID, settling, "no pooler serves port "+strconv.Itoa(policy.Port), "")
+		}
+	}
+}
+
+// compareBackups requires a repository to pass its check after each change. Later failures concern
+// the health of the backups.
+func (c *cluster) compareBackups() {
+	s, r := c.State, c.State.Restore
+	switch bootstraps := r != nil && r.Bootstrap && s.Topology != nil; {
+	case s.AwaitsBootstrap() && bootstraps && r.In(model.RestoreFailed) && !r.Began.Before(s.Accepted.At):
+		c.add("backups.bootstrap", "", settling, "the restore has failed: "+r.Reason, "")
+		return
+	case s.AwaitsBootstrap(), bootstraps && r.Open():
+		c.add("backups.bootstrap", "", working, "the backup has not been restored yet", "")
+		return
+	case bootstraps && r.In(model.RestoreComplete) && c.Time.Sub(r.Since) < s.Policy().ProgressDeadline.Std() &&
+		assess.Writes(c.Report).Status == model.WritesUnavailable:
+		c.add("backups.bootstrap", "", working, "the restored database accepts no writes yet", "")
+	}
+	for _, b := range s.BackupSets() {
+		key := map[bool]string{false: "backups.repository", true: "backups.second.repository"}[b.Second]
+		switch check, unsupported := b.Prepare, c.wait("backup-unsupported"); {
+		case !b.Writable:
+		case unsupported != "":
+			c.add(key, "", stuck, unsupported, "")
+		case check.Step > 0 && (check.Requested <= check.Step || !c.isChanged(key)):
+		case check.Failures >= maxFailures:
+			c.add(key, check.Node, stuck, "the repository cannot be used: "+check.Error, "fix the cause; Ferryman keeps trying")
+		case slices.ContainsFunc(s.Steps, func(st model.Step) bool { return st.Open() && st.Op.InBackupLane() }), check.Failures > 0:
+			c.add(key, "", working, "the repository is being checked", "")
+		default:
+			c.add(key, "", settling, "the repository has not been checked", "")
+		}
+	}
+}
+
+func (c *cluster) compareDNS() {
+	view := c.View.DNS
+	add := func(id model.NodeID, cause, remedy string) {
+		c.add("dns", id, settling+view.Timeout.Std(), cause, remedy)
+	}
+	switch {
+	case len(c.doc.DNS.Names()) == 0 || c.State.ReplacedBy != "" || c.State.Unmanaged != nil && !c.isChanged("dns"):
+	case view.Error != "":
+		add("", "the Raft leader cannot update the names: "+view.Error, "repair the name server or the agents' dns settings")
+	case view.Updated.IsZero() || c.isChanged("dns") && view.Updated.Before(c.State.Accepted.At):
+		add("", "the names have not been updated", "")
+	default:
+		for _, m := range c.databases {
+			if why := view.Withheld[m.ID]; why != "" && len(c.serving(m)) > 0 {
+				add(m.ID, why, "")
+			}
+		}
+	}
+}

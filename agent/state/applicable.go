@@ -1,0 +1,56 @@
+package state
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"ferryman/dbhooks/builtin"
+	"ferryman/model"
+)
+
+// CheckApplicable refuses the keys of next that the engine can never apply. s and v may be empty.
+//
+// A value that the accepted desired state has already passes, so that a cluster can still change
+// other keys. For the same reason, neither the parser nor Apply makes these checks.
+func CheckApplicable(s model.State, v model.View, next model.Document) error {
+	old := cmp.Or(s.Accepted, &model.Accepted{}).Document
+	was, db := old.Database, next.Database
+	var reported model.ServiceStatus
+	for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
+		for _, svc := range v.Nodes[id].Status.Services {
+			if len(svc.Traits.Ops) > 0 {
+				reported = svc
+			}
+		}
+	}
+	engine := builtin.Resolve(cmp.Or(db.Engine, reported.Engine))
+	if engine.Name == "" || engine.External && reported.Engine == "" {
+		return nil
+	}
+	var errs []error
+	refuse := func(bad bool, key, why string) {
+		if bad {
+			errs = append(errs, fmt.Errorf("%s cannot take effect, because %s %s; remove the key", key, engine.Title, why))
+		}
+	}
+	synchronous := engine.CheckSynchronous != nil || engine.External && reported.Traits.Can(model.OpSync)
+	refuse(!synchronous && db.Confirms() > 0 && (db.Durability != was.Durability || db.Confirms() > was.Confirms() ||
+		db.SyncAcrossZones && !was.SyncAcrossZones), "database.durability", "has no synchronous replication that Ferryman could set")
+	refuse(!engine.AccessRules && !engine.External && len(db.Access) > 0 && !slices.Equal(db.Access, was.Access),
+		"database.access", "has no access rules of this kind")
+	refuse(len(engine.Roles) == 0 && !engine.External && len(db.Roles) > 0 && !maps.Equal(db.Roles, was.Roles),
+		"database.roles", "has only one kind of service")
+	refuse(engine.External && reported.Backups == nil && next.Backups != nil && old.Backups == nil, "backups", "without snapshots cannot be backed up")
+	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
+		if value, set := was.Parameters[name]; engine.CheckParameter != nil && (!set || value != db.Parameters[name]) {
+			errs = append(errs, engine.CheckParameter("", name, db.Parameters[name]))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
+	}
+	return nil
+}

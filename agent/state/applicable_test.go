@@ -1,0 +1,35 @@
+package state_test
+
+import (
+	"testing"
+
+	"ferryman/agent/state"
+	"ferryman/model"
+)
+
+func TestInapplicableKeysAreRefusedUnlessStored(t *testing.T) {
+	t.Parallel()
+	for _, db := range []model.Database{
+		{Engine: "redis", Durability: model.DurabilityRequired},
+		{Engine: "redis", Access: []string{"host all all all md5"}},
+		{Engine: "redis", Parameters: map[string]string{"port": "1"}},
+		{Engine: "postgresql", Parameters: map[string]string{"port": "1"}},
+		{Engine: "postgresql", Roles: map[string]model.RoleSpec{"data": {Count: 2}}},
+		{Durability: model.DurabilityPreferred},
+	} {
+		var v model.View
+		if db.Engine == "" {
+			v.Nodes = map[model.NodeID]model.NodeView{"n1": {Status: model.NodeStatus{Services: []model.ServiceStatus{
+				{Service: model.Service{Engine: "exec"}, Traits: model.Traits{Ops: []model.Op{model.OpFence}}}}}}}
+		}
+		doc := model.Document{Nodes: 3, Database: db}
+		if state.CheckApplicable(model.State{}, v, doc) == nil {
+			t.Errorf("%+v is accepted", db)
+		}
+		stored := model.State{Accepted: &model.Accepted{Document: doc}}
+		doc.Nodes++
+		if err := state.CheckApplicable(stored, v, doc); err != nil {
+			t.Errorf("%+v blocks another change: %v", db, err)
+		}
+	}
+}
