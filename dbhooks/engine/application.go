@@ -16,4 +16,21 @@ type Applications interface {
 	// database.
 	CheckReader(ctx context.Context, primary, name, database string, reset bool) (exists bool, err error)
 	CreateReader(ctx context.Context, primary, name, database, password string, reset bool) (bool, error)
+	// CheckLogin returns why an application could not log in. Its role and database need not exist
+	// yet, unless the login has a password, which is then tried.
+	CheckLogin(ctx context.Context, primary string, l Login) error
+}
+
+// Login describes an application's connections.
+type Login struct {
+	Role     string `json:"role"`
+	Database string `json:"database"`
+	Password string `json:"password,omitempty"`
+	// KeepsPassword reports that the role exists, and gets no new password.
+	KeepsPassword bool `json:"keepsPassword,omitempty"`
+	// Networks are the application's subnets, if they are known.
+	Networks    []string `json:"networks,omitempty"`
+	RequiresTLS bool     `json:"requiresTLS,omitempty"`
+	// PoolerPort is zero for direct connections.
+	PoolerPort int `json:"poolerPort,omitempty"`
 }

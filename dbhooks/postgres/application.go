@@ -24,16 +24,21 @@ func (e *Engine) withMember(ctx context.Context, address string, f func(*session
 	return e.withDatabase(ctx, address, "", f)
 }
 
-// withDatabase is like withMember for a given database, or for any if that is empty.
-func (e *Engine) withDatabase(ctx context.Context, address, database string, f func(*session.Client) error) error {
+func (e *Engine) memberDialer() (*session.Dialer, error) {
 	cfg := e.cfg
 	cluster, err := dbhooks.ReadClusterInfo(cfg.Dir)
-	if err != nil {
-		return err
-	}
 	cfg.Dir = ""
 	dialer := session.NewDialer(cfg, datadir.New(cfg))
 	dialer.Cluster = &cluster
+	return dialer, err
+}
+
+// withDatabase is like withMember for a given database, or for any if that is empty.
+func (e *Engine) withDatabase(ctx context.Context, address, database string, f func(*session.Client) error) error {
+	dialer, err := e.memberDialer()
+	if err != nil {
+		return err
+	}
 	var c *session.Client
 	if database == "" {
 		c, err = dialer.Dial(ctx, address)

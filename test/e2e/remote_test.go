@@ -129,6 +129,27 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 		t.Errorf("the application got %s, %v", out, err)
 	}
 	alice.run(0, "requested `app create shop`", "events")
+	must(t, exec.CommandContext(t.Context(), "psql", "-Xc", "revoke connect on database shop from public, shop", connection).Run())
+	if alice.run(failed, "CONNECT", "app create shop --new-password") != "" {
+		t.Error("`app create` has printed a URL that is refused")
+	}
+
+	// Exit status 0 means that the nodes have the change.
+	for _, test := range []struct {
+		change             string
+		nodes, synchronous int
+	}{
+		{"nodes=4", 4, 0},
+		{"database.durability=required database.syncReplicas=2", 4, 2},
+		{"nodes=3 database.failover.mode=manual --unset database.durability --unset database.syncReplicas", 3, 0},
+	} {
+		alice.run(0, "", "desired set --wait "+test.change)
+		r, err := c.observe(t.Context())
+		must(t, err)
+		if len(r.State.Members) < test.nodes || r.State.Primary.SyncReplicas != test.synchronous {
+			t.Errorf("after %s, there are %d nodes and %d synchronous replicas", test.change, len(r.State.Members), r.State.Primary.SyncReplicas)
+		}
+	}
 	_, next, _ := eng.Versions()
 	alice.run(0, next, "upgrade --dry-run "+next)
 	if harness.Long(t, "backups") {

@@ -21,6 +21,8 @@ type Endpoint struct {
 	// Ordinary asks for a client backend instead of a WAL sender. A smart shutdown waits for it.
 	Ordinary bool
 	physical bool // connect as a WAL receiver does
+	// AsClient omits the agent's session settings, which a pooler or an ordinary role may not set.
+	AsClient bool
 }
 
 // loginConn keeps pgconn from closing the socket of a failed login.

@@ -187,7 +187,9 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 		return nil, err
 	}
 	cfg.User, cfg.Password, cfg.Database = role, password, to.Database
-	if to.Ordinary {
+	if to.AsClient {
+		cfg.RuntimeParams = map[string]string{"application_name": ApplicationName}
+	} else if to.Ordinary {
 		delete(cfg.RuntimeParams, "replication")
 	} else if to.physical {
 		cfg.RuntimeParams = map[string]string{"application_name": ApplicationName, "replication": "true"}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -21,6 +22,7 @@ import (
 	"ferryman/cmd/agent/internal/support/edit"
 	"ferryman/cmd/agent/internal/support/onhost"
 	"ferryman/cmd/agent/internal/support/preview"
+	"ferryman/dbhooks/engine"
 	"ferryman/internal/unattended"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -62,7 +64,8 @@ The rule admits the subnet of the database hosts. If they are in several, --netw
 
 The rule goes first in database.access or, if the role exists, last but before a rule that rejects
 everyone. If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied
-there, so that none is lost. If all hosts are up, the command then waits until each has the rule.
+there, so that none is lost. Once the reachable hosts have the rule, the command sets the password
+and tries it. It prints no URL whose login the primary would refuse.
 
 ` + readerHelp + `
 
@@ -193,7 +196,20 @@ func (a *appCreator) create() error {
 	if admitted, err := a.admit(exists); err != nil || !admitted {
 		return err
 	}
-	r, password, isSet := a.before, rand.Text(), false
+	// Until the login can work, an existing role keeps the password that applications may be using.
+	if err := a.awaitRules(); err != nil {
+		return err
+	}
+	if a.before, err = a.Await(a.cmd, a.client, 5*time.Second, canCommit); err == nil { // a rollout can switch over
+		app.Address, err = clients.Primary(a.before)
+	}
+	if err != nil {
+		return fmt.Errorf("the cluster accepts no writes: %w; repeat the command", err)
+	}
+	if err := a.checkLogin(app.Address, "", exists && !a.reset); err != nil {
+		return err
+	}
+	password, isSet := rand.Text(), false
 	app.Password = password
 	// CREATE DATABASE can take long, and is not worth interrupting.
 	if isSet, err = create.Call(a.cmd.Context(), &a.Console, a.client, app); err != nil {
@@ -204,25 +220,35 @@ func (a *appCreator) create() error {
 	} else if !isSet {
 		password = ""
 		cli.Say(a.cmd, "the role exists, and keeps its password; --new-password replaces it")
+	} else if err := a.checkLogin(app.Address, password, false); err != nil {
+		return fmt.Errorf("%w; fix that, and repeat the command with --new-password", err)
 	}
-	if err = a.printURL(password); err != nil || a.out != "" {
-		return err
+	return a.printURL(password)
+}
+
+// checkLogin returns why the primary would refuse the application. It tries password, if that is
+// set.
+func (a *appCreator) checkLogin(primary, password string, keepsPassword bool) error {
+	l := engine.Login{Role: a.name, Database: a.database(), Password: password, KeepsPassword: keepsPassword,
+		Networks: a.networks, RequiresTLS: clients.OffersTLS(a.before)}
+	if a.pooled {
+		l.PoolerPort = a.before.State.PoolerPolicy().Port
 	}
-	if preview.HasFailedChange(r.State) { // nothing was published, so the result of that rollout is not ours
-		cli.Say(a.cmd, "warning: the last rollout failed, so its access rules may not be in effect; see `ferryman rollout status`")
+	_, err := onhost.CheckLogin.Call(a.cmd.Context(), &a.Console, a.client, onhost.Application{Address: primary, Login: l})
+	if errors.Is(err, model.ErrUnsupported) {
+		cli.Say(a.cmd, "warning: the login has not been checked, because the agent is of an older release")
 		return nil
 	}
-	for id, m := range r.State.Members {
-		if !m.Witness && !r.View.Nodes[id].Reachable {
-			cli.Say(a.cmd, "not waiting for the access rule, because %s is unreachable; `ferryman rollout status` shows "+
-				"which nodes have it", m.Name)
-			return nil
-		}
-	}
-	if a.deployed { // any rollout is somebody else's
+	return err
+}
+
+// awaitRules waits until the reachable nodes have the application's access rules.
+func (a *appCreator) awaitRules() error {
+	// After a failed change nothing was published, and checkLogin judges the rules in effect.
+	if a.deployed || a.out != "" || preview.HasFailedChange(a.before.State) {
 		return nil
 	}
-	// This comes last, because a rollout can wait for a host, or be superseded.
+	a.keys = []string{"database.access"}
 	return a.awaitRollout(func(r model.Report) bool {
 		if a.copied && onlyAwaitsBake(r, a.published) {
 			// The planner skips the bake time of added rules, but cannot know that all others are
@@ -244,14 +270,18 @@ func onlyAwaitsBake(r model.Report, generation uint64) bool {
 	return part.Status == model.PartOpen && s.Rollout.Part(model.PartAgents).Status.Done() && upgrade.OnlyChangesAccess(part)
 }
 
-// onlyAwaitsReplication reports whether every node has the access rules of a generation, whose
-// rollout cannot finish because a replica is not streaming.
+// onlyAwaitsReplication reports whether every reachable node has the access rules of a generation,
+// whose rollout cannot finish because a replica is unreachable or not streaming.
 func onlyAwaitsReplication(r model.Report, generation uint64) (cutOff bool) {
 	if !r.State.Rollout.Open() || r.State.Rollout.Generation != generation {
 		return false
 	}
 	rules := r.State.Rollout.Part(model.PartDatabase).To.Target.Parameters[model.ParameterAccess]
 	for id, n := range r.View.Nodes {
+		if n.Unreachable() && id != r.State.Primary.Node {
+			cutOff = cutOff || !r.State.Members[id].Witness
+			continue
+		}
 		for _, svc := range n.Status.Services {
 			if svc.Launched.Parameters[model.ParameterAccess] != rules && r.State.Members[id].Want != model.WantLeaving {
 				return false

@@ -27,6 +27,8 @@ type Application struct {
 	Reset    bool   `json:"reset,omitempty"`
 	// Reads is the database of a read-only role.
 	Reads string `json:"reads,omitempty"`
+	// Login is the argument of CheckLogin.
+	Login engine.Login `json:"login,omitzero"`
 }
 
 // The methods of engine.Applications.
@@ -47,6 +49,10 @@ var (
 			return db.CreateApplication(ctx, a.Address, a.Name, a.Password, a.Reset)
 		}),
 		event: Application.command}
+	CheckLogin = Func[Application, None]{name: "CheckLogin",
+		run: withEngine(func(ctx context.Context, db engine.Applications, a Application) (None, error) {
+			return None{}, db.CheckLogin(ctx, a.Address, a.Login)
+		})}
 	// An older agent would ignore Reads and create an owner, so readers have their own functions.
 	CheckReader = Func[Application, bool]{name: "CheckReader",
 		run: withEngine(func(ctx context.Context, db engine.Applications, a Application) (bool, error) {

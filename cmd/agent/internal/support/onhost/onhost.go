@@ -74,7 +74,7 @@ func Methods(cfg config.Config, version string) map[string]rpc.TunnelMethod {
 	for _, f := range []interface {
 		register(Host, map[string]rpc.TunnelMethod)
 	}{
-		CheckReader, CreateReader, RemoveDNSNames,
+		CheckReader, CreateReader, CheckLogin, RemoveDNSNames,
 		AccessRules, CheckApplication, CreateApplication, FindSubnets, AllowedPackages, FindPackage, InstalledPackage,
 		BackupsKey, HealthPort, ReviewNames, Logs, Bundle, AnnouncePublication, ServerRecord,
 	} {
