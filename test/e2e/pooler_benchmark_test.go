@@ -65,7 +65,8 @@ log_disconnections = 0
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	startProgram(t, "nsenter", "--net="+l.path(host), "pgbouncer", "--quiet", file)
+	// The scheduler shares the cores among sessions, and the managed PgBouncer has its own too.
+	startProgram(t, "nsenter", "--net="+l.path(host), "setsid", "pgbouncer", "--quiet", file)
 }
 
 func (c driverCluster) poolerDir(host string) string {
