@@ -432,6 +432,8 @@ var table = []stage{
 		suite: suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network", "as-nobody"}}},
 	{name: "pooler benchmark", tier: manual, suite: e2ePostgresNetwork, tests: "PoolerBenchmark", env: long,
 		needs: "postgresql agent drivers patroni pgbouncer=trixie"},
+	{name: "command benchmark", tier: manual, tests: "CommandBenchmark", needs: "agent",
+		suite: suite{packages: "./test/e2e", tag: "e2e", setup: "root postgresql", wrappers: []string{"own-network", "as-nobody"}}},
 	{name: "large archive benchmark", tier: manual, tests: "LargeArchiveBenchmark",
 		suite: suite{packages: "./dbhooks/postgres", tag: "bench", setup: "root postgresql", wrappers: asNobody}},
 	{name: "write gaps of cuts", tier: manual, suite: e2e, tests: "LeaseLengthDowntimeBenchmark",

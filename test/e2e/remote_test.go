@@ -48,19 +48,17 @@ func (o computer) run(code int, want, command string) string {
 	return strings.TrimSpace(stdout)
 }
 
-// median returns the median duration of a command that succeeds.
-func (o computer) median(command string) time.Duration {
-	o.t.Helper()
-	var all []time.Duration
-	for range 9 {
-		began := time.Now()
-		if _, out, code := o.try(command); code != 0 {
-			o.t.Fatalf("ferryman %s: %s", command, out)
-		}
-		all = append(all, time.Since(began))
-	}
-	slices.Sort(all)
-	return all[len(all)/2].Round(time.Millisecond)
+// newRemoteCluster returns a PostgreSQL cluster that has not been bootstrapped, and that obeys key.
+func newRemoteCluster(t *testing.T, program, key, secrets string) *localCluster {
+	t.Helper()
+	c := newClusterWithAgent(t, realPostgreSQL(t), program,
+		keepLostHosts+fmt.Sprintf("remote: {operator_keys: [%q]}\nbackups: {secrets_dir: %q}\n", key, secrets))
+	must(t, os.WriteFile(filepath.Join(c.Cluster.Dir, sandbox.AdminTokenFile), []byte("admin-secret\n"), 0o600))
+	return c
+}
+
+func (c *localCluster) addContext() string {
+	return "context add demo --api-server http://" + c.Cluster.Address + " --token-file " + filepath.Join(c.Cluster.Dir, sandbox.AdminTokenFile)
 }
 
 func TestCommandsThroughAPIServer(t *testing.T) {
@@ -72,12 +70,9 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 	program := builtCommand(t)
 	alice, bob := computer{t, program, t.TempDir()}, computer{t, program, t.TempDir()}
 	key, secrets, repository := alice.run(0, "alice:", "operators key --name alice"), t.TempDir(), t.TempDir()
-	c := newClusterWithAgent(t, eng, program,
-		keepLostHosts+fmt.Sprintf("remote: {operator_keys: [%q]}\nbackups: {secrets_dir: %q}\n", key, secrets))
-	token := filepath.Join(c.Cluster.Dir, sandbox.AdminTokenFile)
-	must(t, os.WriteFile(token, []byte("admin-secret\n"), 0o600))
+	c := newRemoteCluster(t, program, key, secrets)
 	c.bootstrap(t)
-	addContext := "context add demo --api-server http://" + c.Cluster.Address + " --token-file " + token
+	addContext := c.addContext()
 	alice.run(0, "", addContext)
 	before := c.settle(t)
 	primary := harness.PrimaryHost(before)
@@ -102,10 +97,7 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 		}
 		files = append(files, filepath.Base(h.Name))
 	}
-	for _, command := range []string{"status", "freeze"} {
-		t.Logf("`%s` takes %s on a node, and %s from outside", command,
-			alice.median(command+" --socket "+c.Cluster.Socket(primary)), alice.median(command))
-	}
+	alice.run(0, "", "freeze")
 	alice.run(0, "", "unfreeze")
 
 	// Changing.
