@@ -159,12 +159,13 @@ func (r *Record) Removed(name string, err error, now time.Time) {
 func (r *Record) Observe(s model.State, now time.Time) (changed bool) {
 	for i := range r.Hosts {
 		h := &r.Hosts[i]
-		if h.Stage == model.HostJoined {
-			continue
-		}
-		if _, member := s.Member(h.Name); member || slices.ContainsFunc(s.Events, func(e model.Event) bool { return e.NodeName == h.Name }) {
+		_, member := s.Member(h.Name)
+		if h.Stage != model.HostJoined && (member || slices.ContainsFunc(s.Events, func(e model.Event) bool { return e.NodeName == h.Name })) {
 			h.Stage, h.Since, h.Refused, h.Older, changed = model.HostJoined, now, false, nil, true
 			r.Failures, r.Problem, r.RetryAt = nil, "", time.Time{}
+		}
+		if h.Stage == model.HostJoined && !member { // it has left again, and fills no place
+			h.Since = time.Time{}
 		}
 	}
 	return changed

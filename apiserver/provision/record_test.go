@@ -32,6 +32,10 @@ func TestAnEmptyListCreatesOnlyTheMissingHosts(t *testing.T) {
 	if got := r.Allow(oneMissing(), 3, 0, false, t0.Add(3*time.Second)); got != 0 {
 		t.Errorf("a request from just before it joined creates %d", got)
 	}
+	r.Observe(model.State{}, t0.Add(4*time.Second))
+	if got := r.Allow(oneMissing(), 3, 0, false, t0.Add(5*time.Second)); got != 1 {
+		t.Errorf("a request after it has left again creates %d", got)
+	}
 }
 
 func TestFailuresAreRetriedLaterAndInOtherZones(t *testing.T) {
