@@ -335,7 +335,7 @@ var table = []stage{
 		suite: suite{packages: "./internal/pgbouncer", setup: "root", wrappers: asNobody, typicalLoad: 0.25}},
 	{name: "pooler by quickstart", covers: "pooler|pgbouncer|quickstart", suite: majorHosts, tests: "PoolerQuickStart"},
 	{name: "provisioned pooler", covers: provisionCode + "pooler|pgbouncer", suite: provisionedMajorHosts, tests: "ProvisionedPooler",
-		needs: "apt=knot"},
+		needs: "postgresql drivers miniflux apt=knot"},
 	{name: "provisioned extensions", covers: provisionCode + `packages|install `, tests: "ProvisionedExtensions", needs: "apt=knot",
 		suite: provisionedMajorHosts},
 	{name: "provisioned Redis", covers: provisionCode, suite: hosts(1), tests: "ProvisionedRedis", needs: "apt=knot opentofu"},

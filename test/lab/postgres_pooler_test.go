@@ -66,11 +66,12 @@ func newPoolerTest(t *testing.T) poolerTest {
 }
 
 // startPooledClients runs `ferryman app create` on a host, and its clients outside the hosts.
-func (s labCluster) startPooledClients(t *testing.T, host string) *harness.PooledClients {
+// Those resolve names by the given file, which is replaced only in the lab's mount namespace.
+func (s labCluster) startPooledClients(t *testing.T, host, resolverFile, text string) *harness.PooledClients {
 	t.Helper()
-	ca := filepath.Join(t.TempDir(), "ca.pem")
+	ca, own := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "resolver")
 	if err := errors.Join(os.WriteFile(ca, []byte(s.run(t, host, "ferryman certs database-ca")), 0o600),
-		syscall.Mount(hostPath(host, "/etc/hosts"), "/etc/hosts", "", syscall.MS_BIND, "")); err != nil { // in the lab's own namespace
+		os.WriteFile(own, []byte(text), 0o644), syscall.Mount(own, resolverFile, "", syscall.MS_BIND, "")); err != nil {
 		t.Fatal(err)
 	}
 	return harness.StartPooledClients(t, func(flags string) string {
@@ -209,7 +210,7 @@ func (p poolerTest) planned(name, command string) scenario {
 func TestPoolerGuide(t *testing.T) {
 	p := newPoolerTest(t)
 	p.runLoggingEvents(t, scenario{"logins", p.checkLogins})
-	p.clients = p.startPooledClients(t, "n1")
+	p.clients = p.startPooledClients(t, "n1", "/etc/hosts", p.run(t, "n1", "cat /etc/hosts")+"\n")
 	p.runLoggingEvents(t,
 		p.planned("switchover", "ferryman switchover --yes"),
 		p.planned("restart by switchover", "ferryman desired set database.parameters.shared_buffers=64MB --yes --wait"),

@@ -35,7 +35,9 @@ func TestProvisionedPooler(t *testing.T) {
 	})
 	var disconnected atomic.Int64
 	stop := s.startPooledWrites(t, &disconnected)
-	s.replaceByTemplate(t, "large")
+	// Every pooler's host is removed, so errors between transactions are only counted.
+	s.startPooledClients(t, "api", "/etc/resolv.conf", "nameserver "+strings.TrimSuffix(nameServer, ":53")+"\n").
+		During(t, func() { s.replaceByTemplate(t, "large") })
 	t.Logf("%d clients were disconnected between transactions", disconnected.Swap(0))
 
 	stop()
