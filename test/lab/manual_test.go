@@ -103,8 +103,8 @@ func (s manualTest) followQuickStart(t *testing.T) {
 	// Unlike a reader, the test can name a time that the Raft leader has not yet seen archived.
 	s.awaitOutput(t, "n1", `restore --to "$(cat /srv/before-mistake)" --dry-run`, "(?m)^Target ")
 	s.show(t, step("Restore", 1, `^(Target|Node) |^restore to .* completed`))
-	expectBothRows(s.show(t, step("Restore", 2, ".")))
 	s.awaitHealthy(t)
+	expectBothRows(s.show(t, step("Restore", 2, ".")))
 }
 
 func (s manualTest) followGuides(t *testing.T) {
