@@ -100,8 +100,6 @@ func (s manualTest) followQuickStart(t *testing.T) {
 	s.awaitHealthy(t)
 
 	s.show(t, step("Restore", 0, "."))
-	// Unlike a reader, the test can name a time that the Raft leader has not yet seen archived.
-	s.awaitOutput(t, "n1", `restore --to "$(cat /srv/before-mistake)" --dry-run`, "(?m)^Target ")
 	s.show(t, step("Restore", 1, `^(Target|Node) |^restore to .* completed`))
 	s.awaitHealthy(t)
 	expectBothRows(s.show(t, step("Restore", 2, ".")))

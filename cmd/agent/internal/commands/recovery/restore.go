@@ -125,6 +125,9 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, b
 	if request.Restore, err = r.target(backups.Catalog); err != nil {
 		return err
 	}
+	if request.Restore.Time.After(before.Time) { // it has passed here, and the report is a moment old
+		before.Time = request.Restore.Time
+	}
 	// Apply the request locally. This also rejects target fields that an older agent would ignore.
 	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &request}); err != nil {
 		return err
