@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -124,6 +125,7 @@ func (n *node) wire(known membership.Contacts, src source.Source, hosts reconcil
 		n.pooler = &notify.PoolerDirector{
 			Group: g, Database: db, Dir: cfg.PoolerDir(), Unit: cfg.Instance.PoolerUnit(), Units: n.host.units,
 			CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged,
+			Taken: []string{cmp.Or(cfg.Node.Listen, cfg.Node.Address), cmp.Or(db.Listen, db.Address), db.HealthListen, cfg.Telemetry.Listen},
 		}
 		n.endpoints.Pooler = n.pooler
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"ferryman/dbhooks/builtin"
 	"ferryman/model"
@@ -44,6 +45,9 @@ func CheckApplicable(s model.State, v model.View, next model.Document) error {
 	refuse(len(engine.Roles) == 0 && !engine.External && len(db.Roles) > 0 && !maps.Equal(db.Roles, was.Roles),
 		"database.roles", "has only one kind of service")
 	refuse(engine.External && reported.Backups == nil && next.Backups != nil && old.Backups == nil, "backups", "without snapshots cannot be backed up")
+	if db.Pooler.Enabled && db.Pooler != was.Pooler {
+		errs = append(errs, checkPoolerPort(s, db.Pooler.WithDefaults().Port))
+	}
 	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
 		if value, set := was.Parameters[name]; engine.CheckParameter != nil && (!set || value != db.Parameters[name]) {
 			errs = append(errs, engine.CheckParameter("", name, db.Parameters[name]))
@@ -51,6 +55,21 @@ func CheckApplicable(s model.State, v model.View, next model.Document) error {
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
+	}
+	return nil
+}
+
+// checkPoolerPort refuses a member's port, which the pooler would seize during a restart.
+func checkPoolerPort(s model.State, port int) error {
+	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
+		m := s.Members[id]
+		addresses := []string{m.Address}
+		for _, svc := range m.Services {
+			addresses = append(addresses, svc.Address)
+		}
+		if !m.Witness && slices.ContainsFunc(addresses, func(a string) bool { return strings.HasSuffix(a, fmt.Sprint(":", port)) }) {
+			return fmt.Errorf("the database or the agent on %s uses port %d; choose another database.pooler.port", m.Name, port)
+		}
 	}
 	return nil
 }

@@ -33,3 +33,14 @@ func TestInapplicableKeysAreRefusedUnlessStored(t *testing.T) {
 		}
 	}
 }
+
+func TestPoolerTakesNoPortOfAMember(t *testing.T) {
+	t.Parallel()
+	s := model.State{Members: map[model.NodeID]model.Member{"n1": {Address: "n1:7440", Services: []model.Service{{Address: "n1:5432"}}}}}
+	for port, accepted := range map[int]bool{0: true, 432: true, 5432: false, 7440: false} {
+		doc := model.Document{Database: model.Database{Engine: "postgresql", Pooler: model.PoolerPolicy{Enabled: true, Port: port}}}
+		if err := state.CheckApplicable(s, model.View{}, doc); (err == nil) != accepted {
+			t.Errorf("port %d: got %v", port, err)
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"ferryman/model"
 )
@@ -77,6 +78,7 @@ unix_socket_dir = %[8]s
 unix_socket_mode = 0700
 pool_mode = transaction
 default_pool_size = %[9]d
+max_db_connections = %[13]d
 max_client_conn = 10000
 max_prepared_statements = 200
 ignore_startup_parameters = extra_float_digits
@@ -99,7 +101,9 @@ client_login_timeout = %[12]d
 server_connect_timeout = 5
 server_login_retry = 0.1
 ; An idle connection keeps its database from being dropped or copied.
-server_idle_timeout = 60
+server_idle_timeout = %[14]g
+; A server connection keeps the settings that its role had at the login.
+server_lifetime = 300
 tcp_keepidle = 30
 tcp_keepintvl = 5
 tcp_keepcnt = 3
@@ -113,7 +117,7 @@ log_stats = 0
 var configKey = regexp.MustCompile(`^[\w.-]+$`)
 
 // files returns the configuration files for dir, by name. version may be unknown.
-func (d Directive) files(dir, version string, poolSize int, members []netip.Addr) (map[string]string, error) {
+func (d Directive) files(dir, version string, l limits, members []netip.Addr) (map[string]string, error) {
 	if !configKey.MatchString(d.Role) {
 		return nil, fmt.Errorf("PgBouncer cannot limit the role %q; set database.username to a name of letters, digits and _.-", d.Role)
 	}
@@ -138,8 +142,8 @@ func (d Directive) files(dir, version string, poolSize int, members []netip.Addr
 		lookup += " query_timeout=5"
 	}
 	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), host, port, d.Role, lookup,
-		d.listenAddresses(own), d.Port, filepath.Clean(dir), poolSize, strings.Join(strings.Fields(authQuery), " "),
-		d.CertificateFile, int(d.MaxWait.Std().Seconds()))
+		d.listenAddresses(own), d.Port, filepath.Clean(dir), l.pool, strings.Join(strings.Fields(authQuery), " "),
+		d.CertificateFile, int(d.MaxWait.Std().Seconds()), l.database, l.idle.Seconds())
 	return map[string]string{
 		ConfigName: config, "pg_hba.conf": rules, "ca.pem": d.CAs, "users.txt": quote(d.Role) + " " + quote(d.Password) + "\n",
 	}, nil
@@ -149,11 +153,13 @@ func (d Directive) files(dir, version string, poolSize int, members []netip.Addr
 // Ferryman. Its pools keep the size that they have in the running pooler's directory.
 func (d Directive) StandaloneFiles(ctx context.Context, running, dir string) (map[string]string, error) {
 	config, _ := os.ReadFile(filepath.Join(running, ConfigName)) // missing if PgBouncer has never started
-	size := poolSize(usualConnections, len(d.Members), 1)
-	if _, rest, found := strings.Cut(string(config), "default_pool_size = "); found {
-		_, _ = fmt.Sscan(rest, &size) // files has written it
+	l := divide(usualConnections, len(d.Members), 1)
+	for key, value := range map[string]*int{"default_pool_size": &l.pool, "max_db_connections": &l.database} {
+		if _, rest, found := strings.Cut(string(config), key+" = "); found {
+			_, _ = fmt.Sscan(rest, value) // files has written it
+		}
 	}
-	return d.files(dir, "", size, d.resolveMembers(ctx))
+	return d.files(dir, "", l, d.resolveMembers(ctx))
 }
 
 // listenAddresses returns listen_addr. In place of a wildcard it lists all but the loopback
@@ -181,8 +187,21 @@ func ownAddresses() (own []netip.Prefix, err error) {
 	return own, err
 }
 
-// poolSize returns the size of each of a pooler's pools, given the connections that the server has
-// for ordinary roles. A fifth of those is left for direct clients.
-func poolSize(connections, poolers, pools int) int {
-	return max(1, (connections*4/5/max(poolers, 1)-lookupConnections)/max(pools, 1))
+// limits keep a pooler within its share of the server's connections.
+type limits struct {
+	pool     int           // connections of one role to one database
+	database int           // of all roles; at this limit, PgBouncer closes an idle one for another role
+	idle     time.Duration // how long an unused connection stays open
+}
+
+// divide returns the limits of a pooler, given the connections that the server has for ordinary
+// roles. A fifth of those is left for direct clients. PgBouncer cannot limit the total over several
+// databases, so a pooler with more pools than connections keeps none idle.
+func divide(connections, poolers, pools int) limits {
+	share := max(1, connections*4/5/max(poolers, 1)-lookupConnections)
+	l := limits{pool: max(1, share/max(pools, 1)), database: share + lookupConnections, idle: time.Minute}
+	if pools > share {
+		l.idle = time.Second / 10
+	}
+	return l
 }

@@ -217,8 +217,8 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 	if k.process != nil {
 		version = k.process.version
 	}
-	size := poolSize(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools)
-	files, err := d.files(k.dir, version, size, k.members)
+	limit := divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools)
+	files, err := d.files(k.dir, version, limit, k.members)
 	if err != nil {
 		return err
 	}
@@ -242,7 +242,7 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 		_, err = k.process.run(ctx, k.dir, "RELOAD")
 	}
 	if err == nil {
-		k.loaded, k.size = files, size
+		k.loaded, k.size = files, limit.pool
 	}
 	return err
 }

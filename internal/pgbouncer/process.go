@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -68,6 +69,9 @@ func start(ctx context.Context, dir string, d Directive) (*process, error) {
 	}
 	p := &process{version: version, port: d.Port, listen: d.Listen, exited: make(chan struct{})}
 	p.cmd = child.Command(context.WithoutCancel(ctx), child.Options{OnParentDeath: syscall.SIGKILL}, path, filepath.Join(dir, ConfigName))
+	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { // systemd listens only to this process
+		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_")
+	})
 	p.cmd.Stderr = io.MultiWriter(&p.output, os.Stderr)
 	if err := p.cmd.Start(); err != nil {
 		return nil, err

@@ -93,7 +93,7 @@ func TestPoolsFitTheServer(t *testing.T) {
 	for _, connections := range []int{47, 97, 997} {
 		for poolers := 1; poolers <= 5; poolers++ {
 			for pools := 1; pools <= 5; pools++ {
-				used := poolers * (pools*poolSize(connections, poolers, pools) + lookupConnections)
+				used := poolers * (pools*divide(connections, poolers, pools).pool + lookupConnections)
 				if used > connections*4/5 || used < connections/2 {
 					t.Errorf("%d poolers with %d pools take %d of %d connections", poolers, pools, used, connections)
 				}

@@ -226,6 +226,9 @@ func TestPoolerGuide(t *testing.T) {
 func TestPoolerFaults(t *testing.T) {
 	p := newPoolerTest(t)
 	p.runLoggingEvents(t,
+		scenario{"port in use", p.runPortInUse},
+		scenario{"many pools", p.runManyPools},
+		scenario{"frozen pooler", p.runFrozenPooler},
 		scenario{"kills in a pause", p.runKills},
 		scenario{"stopped agent", p.runWithoutAgent},
 		scenario{"failover", p.runFailover},
@@ -236,7 +239,7 @@ func TestPoolerFaults(t *testing.T) {
 func (p poolerTest) checkLogins(t *testing.T) {
 	primary := harness.PrimaryHost(p.awaitHealthy(t))
 	p.runBlock(t, "n1", `ferryman desired set --yes --wait 'database.access=[local all all peer, hostssl shop elsewhere 192.0.2.0/24 md5,
-		hostssl shop elsewhere 10.77.0.11/32 md5, hostssl shop certified all cert, hostssl shop elsewhere all reject, hostssl all all all scram-sha-256]'`)
+		hostssl shop elsewhere 10.77.0.8/29 md5, hostssl shop certified all cert, hostssl shop elsewhere all reject, hostssl all all all scram-sha-256]'`)
 	p.mustFail(t, "n1", `ferryman desired set --yes 'database.access=[hostssl all +staff all reject]'`, "+staff")
 	for _, test := range []struct {
 		role, setup string
@@ -359,6 +362,51 @@ func (p poolerTest) commitDuringStop(t *testing.T, host string) {
 	if err := tx.Commit(t.Context()); err != nil {
 		t.Errorf("the reboot has cut a transaction off: %v", err)
 	}
+}
+
+func (p poolerTest) runPortInUse(t *testing.T) {
+	p.mustFail(t, "n1", "ferryman desired set database.pooler.port=5432 --yes", "uses port 5432")
+	p.during(t, labHosts, func() {
+		p.mustFail(t, "n1", "ferryman desired set database.pooler.port=8008 --yes --wait", "uses port 8008")
+		p.ferryman(t, "n1", "desired set database.pooler.port=6432 --yes --wait")
+	}).expectNoError(t)
+}
+
+// runManyPools uses more roles, and then more databases, than the server has connections.
+func (p poolerTest) runManyPools(t *testing.T) {
+	const pools = 40
+	primary := harness.PrimaryHost(p.awaitHealthy(t))
+	p.runBlock(t, "n1", `ferryman desired set --yes --wait 'database.access=[local all all peer, hostssl all all all scram-sha-256]'`)
+	var create, drop []string
+	for i := range pools {
+		create = append(create, fmt.Sprintf("create role r%d login password 'secret'", i), fmt.Sprintf("create database d%d strategy file_copy", i))
+		drop = append(drop, fmt.Sprintf("drop database d%d with (force)", i))
+	}
+	p.mustSQL(t, primary, create...)
+	defer p.mustSQL(t, primary, drop...)
+	for _, login := range []string{"dbname=shop user=r%d", "dbname=d%d user=r0"} {
+		for i := range pools {
+			for _, host := range labHosts {
+				conn, err := pgx.Connect(t.Context(), fmt.Sprintf("host=%s port=6432 password=secret sslmode=require "+login, addressOf(host), i))
+				if err == nil {
+					err = errors.Join(conn.Ping(t.Context()), conn.Close(t.Context()))
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+	}
+}
+
+// runFrozenPooler moves the primary while the process that directs one PgBouncer is suspended.
+func (p poolerTest) runFrozenPooler(t *testing.T) {
+	host := harness.PrimaryHost(p.awaitHealthy(t))
+	p.during(t, labHosts, func() {
+		p.run(t, host, "systemctl kill --kill-whom=main -s STOP ferryman-pooler")
+		p.ferryman(t, host, "switchover --yes --accept open-transactions")
+		p.awaitOffer(t, host, true)
+	})
 }
 
 // runKills kills or suspends a process at each step of a pause. Clients may see errors, but must

@@ -51,7 +51,9 @@ type PoolerDirector struct {
 	// Dir and Unit are those of the pooler.
 	Dir, Unit string
 	Units     PoolerUnits
-	CaughtUp  func() bool
+	// Taken are the addresses on which the agent, the guard and the database listen.
+	Taken    []string
+	CaughtUp func() bool
 	// Trusts reports whether the settings of the active desired state may be passed on.
 	Trusts func(model.State) bool
 	// Changed is called when Status changes.
@@ -165,6 +167,8 @@ func (p *PoolerDirector) direct(ctx context.Context, client *pgbouncer.Client, s
 		return nil
 	case !s.PoolerPolicy().Enabled, d.Target == "", d.CAs == "":
 		return nil
+	case slices.ContainsFunc(p.Taken, func(address string) bool { return strings.HasSuffix(address, fmt.Sprint(":", d.Port)) }):
+		return failed("agent.yaml uses port %d for something else; choose another database.pooler.port", d.Port)
 	}
 	var err error
 	if d.Password, err = database.Password(p.Database); err != nil {

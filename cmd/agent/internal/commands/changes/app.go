@@ -136,8 +136,8 @@ func (a *appCreator) printURL(password string) error {
 	if a.pooled {
 		var caveats []string
 		login, caveats = a.driver.Pool(login, clients.Poolers(a.before.State))
-		cli.Say(a.cmd, "LISTEN, SET outside a transaction, session advisory locks, temporary tables and most migration tools "+
-			"need the direct URL; repeat this command without --pooled to print it")
+		cli.Say(a.cmd, "LISTEN, SET outside a transaction, session advisory locks and temporary tables, as in most migrations, "+
+			"need the direct URL, because other clients would inherit them; repeat this command without --pooled to print it")
 		for _, caveat := range caveats {
 			cli.Say(a.cmd, "%s", caveat)
 		}

@@ -15,7 +15,8 @@ import (
 const readerHelp = `With --read-only, the role owns nothing, and may read the present and future tables of an existing
 database. Its URL prefers a replica; --proxy then names HAProxy's port for the replicas. Future
 tables count if their owner is the database's, a member of that role, or has a table or a schema
-there already; otherwise repeat the command.`
+there already; otherwise repeat the command. What PUBLIC may do, such as creating large objects,
+the role may do too.`
 
 // database returns the database to which the role is admitted.
 func (a *appCreator) database() string { return cmp.Or(a.reads, a.name) }

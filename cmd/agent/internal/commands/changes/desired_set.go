@@ -88,8 +88,8 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	active := e.before.State.Accepted
 	if draft, err := source.Parse(original, e.path); err == nil && active != nil && !active.Implicit &&
 		draft.Generation > active.Document.Generation {
-		return fmt.Errorf("%w: %s has generation %d, which the cluster has not accepted; correct it with "+
-			"`ferryman desired edit`, or remove the file", model.ErrConflict, e.path, draft.Generation)
+		return fmt.Errorf("%w: %s has generation %d, which the cluster has not accepted; if another command is "+
+			"publishing it, try again; otherwise correct it with `ferryman desired edit`, or remove the file", model.ErrConflict, e.path, draft.Generation)
 	}
 	edited, err := edit.AssignIn(e.before.State, original, changes)
 	if err != nil {

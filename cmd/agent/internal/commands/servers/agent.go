@@ -144,7 +144,12 @@ func poolerCommand() *cobra.Command {
 	var dir string
 	c := &cobra.Command{Use: "pooler", Short: "Run this host's PgBouncer", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return pgbouncer.Run(c.Context(), dir, newLogger(c.ErrOrStderr(), config.Default().Log))
+			watched := make(chan error, 1)
+			ctx, cancel := context.WithCancel(context.WithoutCancel(c.Context()))
+			go func() { watched <- systemd.Watchdog(ctx, nil) }()
+			err := pgbouncer.Run(c.Context(), dir, newLogger(c.ErrOrStderr(), config.Default().Log))
+			cancel()
+			return errors.Join(err, <-watched)
 		}}
 	c.Flags().StringVar(&dir, "dir", "", "directory of the pooler's files, created by the agent")
 	_ = c.MarkFlagRequired("dir") // fails only for an undefined flag
