@@ -99,6 +99,7 @@ func (s *sample) promote(primary model.NodeID) {
 		history, postgres = "7391/4/a", true
 	}
 	lease := model.Duration(5 * time.Second)
+	s.State.Accepted.Document.Database.Failover.Mode = model.FailoverAutomatic
 	s.State.Primary = model.Primary{Node: primary, Slot: "db", Epoch: s.State.Primary.Epoch + 1, History: history,
 		Lease: &model.Lease{Length: lease, Longest: lease, Enforced: true}}
 	for id := range s.State.Members {
@@ -125,7 +126,7 @@ func (s *sample) withBackups(age time.Duration) *sample {
 		At: model.TimeOfDay(s.ago(age + time.Minute).Sub(s.ago(age + time.Minute).Truncate(day))),
 	}
 	b := &model.BackupState{Repository: "/mnt/backups (" + s.State.Accepted.Document.Cluster + ")",
-		Create: model.BackupAttempts{Began: s.ago(age)}, PreparedEpoch: s.State.Primary.Epoch,
+		Create: model.BackupAttempts{Began: s.ago(age)}, Prepare: model.BackupAttempts{Step: 1}, PreparedEpoch: s.State.Primary.Epoch,
 		Verified: &model.Verification{Node: string(s.View.Self), At: s.ago(3 * day)}}
 	for i := 13; i >= 0; i-- {
 		ended := s.ago(age + time.Duration(i)*day)
