@@ -205,7 +205,9 @@ func TestProvisionedSecrets(t *testing.T) {
 		s.restoreServer(t)
 	})
 	s.operate(t, as("alice")+"ferryman context login new-login.json; ferryman rotate cluster-key")
-	s.operate(t, as("bob")+"ferryman backups list")
+	// The restored server has a new token for viewers.
+	s.mustFail(t, "api", as("bob")+"ferryman backups list", "token")
+	s.operate(t, "ferryman operators invite bob --read-only >bob.json\n"+as("bob")+"ferryman context import --replace bob.json; ferryman backups list")
 
 	down, failed := harness.PrimaryHost(s.awaitReplaced(t)), time.Now()
 	s.lab(t, "kill", down)
