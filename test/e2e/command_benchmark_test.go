@@ -26,7 +26,7 @@ func TestCommandBenchmark(t *testing.T) {
 	c.Doc.Rollout.StepDeadline = 0
 	c.Doc.Database.Parameters = map[string]string{"wal_level": "logical", "max_replication_slots": "110"}
 	c.publish(t)
-	r := c.awaitFailoverReady(t)
+	c.awaitFailoverReady(t)
 	operator.run(0, "", c.addContext())
 	operator.run(0, "backups are on", "backups enable --yes "+t.TempDir())
 	t.Run("small", func(t *testing.T) { c.timeCommands(t, operator, "small") })
