@@ -314,7 +314,7 @@ func (n *node) expectedShortLease(ctx context.Context) model.Duration {
 	if err != nil || src == nil || n.deps.Source != nil {
 		return 0
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // only a node's first start waits
 	defer cancel()
 	raw, _, err := src.Fetch(ctx, "")
 	if err != nil {

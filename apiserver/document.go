@@ -39,13 +39,18 @@ type document struct {
 // parseFile decodes a desired state. It leaves signature verification to the agents.
 func parseFile(raw []byte) (model.Document, error) { return source.Read(raw, "") }
 
-// watch follows a single cluster's file until ctx is done.
-func (c *cluster) watch(ctx context.Context, path string) {
+// watch follows a single cluster's file until ctx is done. It calls read whenever it has accepted,
+// refused or held back the file's content.
+func (c *cluster) watch(ctx context.Context, path string, read func()) {
 	d, log := &c.document, c.log
 	file, name, etag := source.NewFile(path, look), filepath.Base(path), ""
 	file.Replaces(c.replaced)
-	file.OnHold(c.hold)
-	for {
+	file.OnHold(func(why string) {
+		if c.hold(why); why != "" {
+			read()
+		}
+	})
+	for ; ; read() {
 		raw, next, err := file.Fetch(ctx, etag)
 		if ctx.Err() != nil {
 			return

@@ -151,10 +151,13 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	}
 	watching, stop := context.WithCancel(ctx)
 	var workers sync.WaitGroup
+	// The files are read before the first request, which would otherwise find no desired state.
 	if s.single != nil {
-		workers.Go(func() { s.single.watch(watching, s.config.Document) })
+		reading, read := context.WithCancel(watching)
+		workers.Go(func() { s.single.watch(watching, s.config.Document, read) })
+		<-reading.Done()
 	} else {
-		s.directory.refresh(watching) // otherwise the first requests would find no cluster
+		s.directory.refresh(watching)
 		workers.Go(func() { s.directory.watch(watching) })
 	}
 	workers.Go(func() { s.registry.watchStaleness(watching) })

@@ -84,20 +84,14 @@ func (r running) client(t testing.TB, remote source.Remote) *source.Client {
 	return c
 }
 
-// first fetches until the server has read the file for the first time.
+// first makes the first request to a server, which must have read its file by then.
 func first(t testing.TB, s source.Source) (text, etag string) {
 	t.Helper()
-	for range 100 {
-		raw, next, err := s.Fetch(t.Context(), "")
-		if err == nil {
-			return string(raw), next
-		}
-		if !errors.Is(err, model.ErrUnavailable) {
-			t.Fatal(err)
-		}
+	raw, etag, err := s.Fetch(t.Context(), "")
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatal("the desired state is not served")
-	return "", ""
+	return string(raw), etag
 }
 
 type request struct {
