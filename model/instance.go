@@ -358,6 +358,9 @@ func (s ServiceStatus) ProbeOf(address string) (Probe, bool) {
 type PeerCheck struct {
 	// Failed maps the address of each such database to the error.
 	Failed map[string]string `json:"failed,omitempty"`
+	// OnlyStream is the address of the primary if it is in Failed although this node has been
+	// replicating from it, on an older connection, throughout.
+	OnlyStream string `json:"onlyStream,omitempty"`
 	// Switchover is Switchover.Began of the last switchover during which the candidate was checked.
 	Switchover time.Time `json:"switchover,omitzero"`
 }

@@ -14,9 +14,13 @@ import (
 	"ferryman/model"
 )
 
-// peerCheckEvery is how often the other members' databases are checked while all accept
-// connections. A failed one is checked every probeEvery.
-const peerCheckEvery = 30 * time.Second
+const (
+	// peerCheckEvery is how often the other members' databases are checked while all accept
+	// connections. A failed one is checked every probeEvery.
+	peerCheckEvery = 30 * time.Second
+	// primaryCheckEvery is the same for the primary. Two failures fit in twice the default lease.
+	primaryCheckEvery = 4 * time.Second
+)
 
 // checkPeers keeps ServiceStatus.Peers and Probes current. Replication connections run toward the
 // primary, so nothing else shows that a replica could not be reached after its promotion.
@@ -25,11 +29,12 @@ func (w *watcher) checkPeers(ctx context.Context) {
 	if !ok || w.r.deps.State == nil || w.r.deps.StateChanged == nil {
 		return
 	}
-	checker := peerChecker{prober: prober, own: w.svc.Service}
+	checker := peerChecker{prober: prober, own: w.svc.Service,
+		streaming: func() bool { return w.status().Current().Streaming }}
 	for ctx.Err() == nil {
 		changed := w.r.deps.StateChanged()
 		s := w.r.deps.State()
-		check, delay := checker.update(ctx, s), peerCheckEvery
+		check, delay := checker.update(ctx, s), time.Until(checker.nextPrimary)
 		if len(check.Failed) > 0 || needsProbes(s) {
 			delay = time.Until(checker.nextProbe)
 		}
@@ -51,8 +56,12 @@ func needsProbes(s model.State) bool {
 type peerChecker struct {
 	prober             dbhooks.PeerProber
 	own                model.Service
+	streaming          func() bool
 	last               model.PeerCheck
 	lastAll, nextProbe time.Time
+
+	nextPrimary   time.Time
+	failedPrimary string // the primary's address, if its last check failed while the node streamed
 
 	probes       []model.Probe // of the current outage
 	failingSince map[string]time.Time
@@ -67,8 +76,11 @@ func (k *peerChecker) update(ctx context.Context, s model.State) model.PeerCheck
 			next.Failed[address] = why
 		}
 	}
-	began := time.Now()
-	probeDue := !began.Before(k.nextProbe)
+	began, primary := time.Now(), primaryAmong(s, peers)
+	probeDue, primaryDue := !began.Before(k.nextProbe), !began.Before(k.nextPrimary)
+	if primaryDue {
+		k.nextPrimary = began.Add(wait.Tick(primaryCheckEvery))
+	}
 	switch sw := s.Switchover; {
 	case s.Unmanaged != nil, s.Shutdown.KeepsStopped():
 		clear(next.Failed)
@@ -83,6 +95,9 @@ func (k *peerChecker) update(ctx context.Context, s model.State) model.PeerCheck
 		due, k.lastAll = peers, began
 	case probeDue:
 		due = slices.Sorted(maps.Keys(next.Failed))
+		if primaryDue && primary != "" && !slices.Contains(due, primary) {
+			due = append(due, primary)
+		}
 	}
 	var errs map[string]error
 	if needsProbes(s) && probeDue {
@@ -99,11 +114,30 @@ func (k *peerChecker) update(ctx context.Context, s model.State) model.PeerCheck
 			next.Failed[address] = errs[address].Error()
 		}
 	}
+	switch err := errs[primary]; {
+	case next.Failed[primary] == "" || errors.As(err, new(*net.DNSError)) || !k.streaming():
+		k.failedPrimary = ""
+	case err == nil: // not checked this time
+		next.OnlyStream = k.last.OnlyStream
+	default:
+		// A single failure may have met a server that had just stopped.
+		next.OnlyStream, k.failedPrimary = k.failedPrimary, primary
+	}
 	if probeDue {
 		k.nextProbe = time.Now().Add(wait.Tick(probeEvery))
 	}
 	k.last = next
 	return next
+}
+
+// primaryAmong returns the one of addresses that belongs to the primary, or "".
+func primaryAmong(s model.State, addresses []string) string {
+	for _, svc := range s.Members[s.Primary.Node].Services {
+		if slices.Contains(addresses, svc.Address) {
+			return svc.Address
+		}
+	}
+	return ""
 }
 
 // recordProbes replaces k.probes with the results of the probes that started at began.

@@ -23,6 +23,37 @@ func (f *firewall) ProbePeer(_ context.Context, address string) error {
 	return nil
 }
 
+func TestReplicaNoticesThatOnlyItsStreamReachesThePrimary(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := model.State{Primary: model.Primary{Node: "n2"}, Members: map[model.NodeID]model.Member{
+			"n2": {Services: []model.Service{{Slot: "db", Address: "n2"}}}}}
+		closed, streaming := &firewall{}, true
+		checker := peerChecker{prober: closed, own: model.Service{Slot: "db", Address: "n1"},
+			streaming: func() bool { return streaming }}
+		expect := func(after time.Duration, want string) {
+			t.Helper()
+			time.Sleep(after)
+			if got := checker.update(t.Context(), s).OnlyStream; got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		expect(0, "")
+		*closed = firewall{"n2"}
+		expect(primaryCheckEvery, "")
+		expect(probeEvery, "n2")
+		expect(0, "n2")
+		streaming = false // the primary is down
+		expect(probeEvery, "")
+		streaming = true
+		expect(0, "")
+		expect(probeEvery, "")
+		expect(probeEvery, "n2")
+		*closed = nil
+		expect(probeEvery, "")
+	})
+}
+
 func TestPeersAreCheckedRarelyExceptAfterAFailureOrForASwitchover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -59,6 +59,7 @@ func TestPostgreSQLPartialNetworkFaults(t *testing.T) {
 		d.awaitFailover(t, before)
 	})
 	scenario("only new connections are dropped", []string{port + " tcp flags syn"}, false, func(t *testing.T, before model.Report) {
+		d.await(t, "the status reports it", harness.Holds(func(r model.Report) bool { return r.Writes.Code == model.CodeSaturated }))
 		d.checkPrimaryStays(t, before, true, nil)
 	})
 	scenario("every port is closed", []string{"tcp dport 7001"}, false, func(t *testing.T, before model.Report) {

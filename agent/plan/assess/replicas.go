@@ -99,6 +99,23 @@ func describeFailedProbes(r model.Report, primary model.ServiceStatus) (failure 
 	return failure
 }
 
+// describeClosedPort returns the error with which a streaming replica fails to open another
+// connection to primary. It returns "" if any member can connect.
+func describeClosedPort(r model.Report, primary model.ServiceStatus) (failure string) {
+	for id := range r.State.Members {
+		node := r.View.Nodes[id]
+		svc, _ := node.Status.Service(primary.Slot)
+		switch {
+		case !node.Reachable || svc.Stale || svc.Peers == nil || svc.Address == primary.Address:
+		case svc.PeerError(primary.Address) == "":
+			return ""
+		case svc.Peers.OnlyStream == primary.Address:
+			failure = max(failure, svc.PeerError(primary.Address))
+		}
+	}
+	return failure
+}
+
 // withholdsCommits reports whether commits on primary wait for replica, whose replay is stopped.
 func withholdsCommits(primary, replica model.Instance) bool {
 	p, r := primary.Detail, replica.Detail

@@ -177,6 +177,9 @@ func writesOn(r model.Report, name string, svc model.ServiceStatus) model.Writes
 		return writesUnknown("may-reject", "primary %s may reject writes: %s", name, in.Refuses)
 	case in.Saturated != "":
 		return writesUnknown(model.CodeSaturated, "primary %s serves only existing sessions: %s", name, in.Saturated)
+	case describeClosedPort(r, svc) != "":
+		return writesUnknown(model.CodeSaturated, "primary %s may serve only existing sessions: its replicas stream, "+
+			"but cannot open new connections to it (%s); check the firewall", name, describeClosedPort(r, svc))
 	case in.CommitDelay > 0:
 		return writesUnknown(model.CodeSlowCommits, "commits on %s wait %s or more for synchronous replicas%s; "+
 			"check the network to them, and their disks", name, in.CommitDelay, nameSyncReplicas(r, svc))

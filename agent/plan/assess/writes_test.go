@@ -57,6 +57,12 @@ func TestAssessWrites(t *testing.T) {
 			model.WritesUnknown, "may reject writes: disk full"},
 		{"read-only default", func(p *pair) { p.primary.ReadOnly = "a setting" }, no, "rejects writes: a setting"},
 		{"no free connections", func(p *pair) { p.primary.Saturated = "a limit" }, unknown, "only existing sessions: a limit"},
+		{"closed port", func(p *pair) {
+			p.View.Nodes["n2"].Status.Services[0].Peers = &model.PeerCheck{Failed: map[string]string{"n1:1": "timeout"}, OnlyStream: "n1:1"}
+		}, unknown, "cannot open new connections to it (timeout)"},
+		{"failed connection from before a restart", func(p *pair) {
+			p.View.Nodes["n2"].Status.Services[0].Peers = &model.PeerCheck{Failed: map[string]string{"n1:1": "refused"}}
+		}, yes, "n1"},
 		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},
 		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 streaming, 1 required"},
