@@ -62,9 +62,9 @@ func (c *localCluster) timeCommands(t *testing.T, operator computer, size string
 	must(t, os.WriteFile(file, []byte(operator.run(0, "", "desired show")+"\n"), 0o600))
 	table := fmt.Sprintf("\n%-36s %10s %10s", "", "on a node", "outside")
 	for _, command := range []string{
-		"status", "status -o json", "nodes", "events", "logs", "logs --database", "review", "haproxy", "plan",
+		"status", "status -o json", "nodes", "events", "logs --database", "review", "haproxy --check-port 8008", "plan",
 		"plan -f desired.yaml", "desired show", "rollout status", "rollout history", "hosts status", "backups list",
-		"operators", "set-aside", "switchover --dry-run", "restore --to latest --dry-run", "freeze", "unfreeze",
+		"operators", "set-aside", "switchover --dry-run", "restore --to latest --dry-run",
 	} {
 		outside := command
 		if strings.HasPrefix(command, "logs") || command == "set-aside" {
@@ -74,7 +74,7 @@ func (c *localCluster) timeCommands(t *testing.T, operator computer, size string
 			operator.median(command+" --config "+filepath.Join(c.hostDir(primary), "agent.yaml")), operator.median(outside))
 	}
 	table += fmt.Sprintf("\n%-36s %10s %10s", "clusters", "", operator.median("clusters"))
-	for _, command := range []string{"app create " + size + " --yes --network 127.0.0.0/8",
+	for _, command := range []string{"freeze", "unfreeze", "app create " + size + " --yes --network 127.0.0.0/8",
 		"desired set --wait database.parameters.application_name=" + size} {
 		began := time.Now()
 		operator.run(0, "", command)

@@ -30,6 +30,7 @@ type BundleWriter struct {
 
 	at      time.Time
 	secrets redact.Secrets
+	lines   int // if positive, how many lines to keep from the end of each text
 	files   []file
 }
 
@@ -44,6 +45,9 @@ func (b *BundleWriter) text(name string, raw []byte, err error) {
 	if err != nil {
 		b.Missing = append(b.Missing, fmt.Errorf("%s: %w", name, err))
 		return
+	}
+	if b.lines > 0 {
+		raw = lastLines(raw, b.lines)
 	}
 	b.files = append(b.files, file{name, []byte(b.secrets.Text(string(raw)))})
 }

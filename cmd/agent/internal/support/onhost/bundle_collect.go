@@ -205,7 +205,7 @@ func (b *BundleWriter) collectPart(ctx context.Context, what string, part func(c
 	end, _ := ctx.Deadline()
 	within, ended := context.WithDeadline(ctx, end.Add(-time.Until(end)/10))
 	defer ended()
-	own, done := BundleWriter{secrets: b.secrets}, make(chan struct{})
+	own, done := BundleWriter{secrets: b.secrets, lines: b.lines}, make(chan struct{})
 	go func() {
 		part(within, &own)
 		close(done)

@@ -25,7 +25,9 @@ type LogQuery struct {
 
 // ReadLogs returns the end of the logs as a bundle would have them. Several get a heading each.
 func ReadLogs(ctx context.Context, cfg config.Config, q LogQuery) (out []byte, _ error) {
-	b := &BundleWriter{secrets: secretsOf(cfg)}
+	// Redaction is slow, so it gets only the lines from which a secret could extend into the result.
+	const longestSecret = 200
+	b := &BundleWriter{secrets: secretsOf(cfg), lines: q.Lines + longestSecret}
 	switch {
 	case !q.Database:
 		b.collectOwnLog(ctx, cfg)
@@ -38,13 +40,18 @@ func ReadLogs(ctx context.Context, cfg config.Config, q LogQuery) (out []byte, _
 		if len(b.files) > 1 {
 			out = fmt.Appendf(out, "==> %s <==\n", f.name)
 		}
-		lines := bytes.Split(bytes.TrimSuffix(f.raw, []byte("\n")), []byte("\n"))
-		out = append(append(out, bytes.Join(lines[max(0, len(lines)-max(0, q.Lines)):], []byte("\n"))...), '\n')
+		out = append(append(out, lastLines(f.raw, q.Lines)...), '\n')
 	}
 	if len(b.Missing) > 0 { // without %w, because a missing file is not a missing socket
 		return out, fmt.Errorf("cannot read the log on %s: %v", cfg.Node.Name, errors.Join(b.Missing...))
 	}
 	return out, nil
+}
+
+// lastLines returns the last n lines of text, without the final newline.
+func lastLines(text []byte, n int) []byte {
+	lines := bytes.Split(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
+	return bytes.Join(lines[max(0, len(lines)-max(0, n)):], []byte("\n"))
 }
 
 func (b *BundleWriter) collectOwnLog(ctx context.Context, cfg config.Config) {
