@@ -97,7 +97,8 @@ func lastAddress(p netip.Prefix) netip.Addr {
 }
 
 // tryLogin logs in from this host, and returns why that has failed. The rules need not admit this
-// host, so their refusal proves nothing.
+// host, and the application's sessions may fill a connection limit, so those refusals prove
+// nothing.
 func (e *Engine) tryLogin(ctx context.Context, primary string, l engine.Login) string {
 	dialer, err := e.memberDialer()
 	if err != nil {
@@ -111,7 +112,7 @@ func (e *Engine) tryLogin(ctx context.Context, primary string, l engine.Login) s
 		}
 		return err
 	}
-	if err = try(primary); session.HasCode(err, session.NotAuthorized) {
+	if err = try(primary); session.HasCode(err, session.NotAuthorized) || session.IsOutOfConnections(err) {
 		return ""
 	}
 	if host, _, _ := net.SplitHostPort(primary); err == nil && l.PoolerPort != 0 {

@@ -65,7 +65,8 @@ The rule admits the subnet of the database hosts. If they are in several, --netw
 The rule goes first in database.access or, if the role exists, last but before a rule that rejects
 everyone. If the desired state has no rules yet, those of the hosts' own pg_hba.conf are copied
 there, so that none is lost. Once the reachable hosts have the rule, the command sets the password
-and tries it. It prints no URL whose login the primary would refuse.
+and, if the rules admit this host, tries it. It fails if the primary would refuse the login. A
+password that it has set is printed even then.
 
 ` + readerHelp + `
 
@@ -221,7 +222,8 @@ func (a *appCreator) create() error {
 		password = ""
 		cli.Say(a.cmd, "the role exists, and keeps its password; --new-password replaces it")
 	} else if err := a.checkLogin(app.Address, password, false); err != nil {
-		return fmt.Errorf("%w; fix that, and repeat the command with --new-password", err)
+		// The former password is gone, so the new one must not be lost.
+		return errors.Join(a.printURL(password), fmt.Errorf("%w; the password has been set, so keep the URL and fix that", err))
 	}
 	return a.printURL(password)
 }
