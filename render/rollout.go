@@ -135,7 +135,7 @@ func Unfinished(r model.Report) string {
 		return ""
 	}
 	for _, g := range effect.Gaps(r) {
-		if !g.InRollout && g.Delays(r.State) && (!g.Stuck || r.State.Accepted.Changed != nil) {
+		if !g.InRollout && g.Delays(r.State) {
 			return g.Condition()
 		}
 	}

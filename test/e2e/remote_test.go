@@ -138,7 +138,7 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 		alice.run(0, "", "desired set --wait "+test.change)
 		r, err := c.observe(t.Context())
 		must(t, err)
-		if len(r.State.Members) < test.nodes || r.State.Primary.SyncReplicas != test.synchronous {
+		if len(r.State.Members) != test.nodes || r.State.Primary.SyncReplicas != test.synchronous {
 			t.Errorf("after %s, there are %d nodes and %d synchronous replicas", test.change, len(r.State.Members), r.State.Primary.SyncReplicas)
 		}
 	}

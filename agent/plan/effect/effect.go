@@ -53,6 +53,8 @@ func (g Gap) Delays(s model.State) bool {
 		return true
 	case g.Key == "nodes" && !g.Stuck && len(s.Past) > 0:
 		return true
+	case changed == nil && g.Stuck && len(s.Past) > 0: // format 6 does not say whether it is older
+		return false
 	case changed == nil: // the hosts of a new cluster join one by one
 		return g.Key != "nodes" && g.Key != "database.failover.mode"
 	}
@@ -75,8 +77,8 @@ var checks = []struct {
 		"nodeSettings.*.neverSynchronous"}, (*cluster).compareDurability},
 	{[]string{"database.tls.managed", "database.tls.names", "database.tls.port", "database.tls.only"}, (*cluster).compareTLS},
 	{[]string{"database.pooler.enabled", "database.pooler.port"}, (*cluster).comparePoolers},
-	{[]string{"database.protectLogicalSlots", "nodeSettings.*.noLoadBalance", "nodeSettings.*.applyDelay",
-		"standby.sources", "standby.sourceCA"}, (*cluster).compareGenerations},
+	{[]string{"database.protectLogicalSlots", "nodeSettings.*.noLoadBalance", "nodeSettings.*.applyDelay"}, (*cluster).compareGenerations},
+	{[]string{"standby.sources", "standby.sourceCA"}, (*cluster).compareSources},
 	{[]string{"standby.demote", "standby.promote"}, (*cluster).compareStandby},
 	{[]string{"backups.repository", "backups.second.repository", "backups.bootstrap"}, (*cluster).compareBackups},
 	{[]string{"dns.primary", "dns.members", "dns.pooler", "dns.ttl"}, (*cluster).compareDNS},

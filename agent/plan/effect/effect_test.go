@@ -196,6 +196,15 @@ func TestGaps(t *testing.T) {
 			f.doc.Backups = &model.BackupPolicy{Repository: model.Repository{Path: "/backups"}}
 			f.State.Backups = &model.BackupState{Prepare: model.BackupAttempts{Step: 4, Requested: 9}}
 		}, "backups.repository", later},
+		"a source is misspelt": {func(f *fixture) {
+			f.doc.Standby, f.State.Standby = &model.StandbyPolicy{Sources: []string{"a:1", "typo:1"}}, &model.StandbyState{}
+			f.in("n1").Following, f.in("n2").Following, f.in("n3").Following = "a:1", "a:1", "former:1"
+			f.in("n1").Streaming = true
+		}, "standby.sources n3", later},
+		"an override beside a failed rollout": {func(f *fixture) {
+			f.in("n2").Overridden = []string{"ALTER SYSTEM"}
+			f.rollout(model.PartReverted)
+		}, "database.parameters n2", later},
 		"a change while stopped": {func(f *fixture) {
 			f.doc.Stopped, f.db.TLS.Managed, f.State.Shutdown = true, true, &model.Shutdown{Phase: model.ShutdownStopped}
 		}, "database.tls.managed", now},

@@ -27,6 +27,13 @@ func (c *cluster) compareGoals() {
 			c.compareDatabases(goal)
 		}
 	}
+	for _, m := range c.databases {
+		for _, svc := range c.serving(m) {
+			for _, warning := range svc.LastKnown().Overridden {
+				c.add("database.parameters", m.ID, settling, warning, "")
+			}
+		}
+	}
 }
 
 func (c *cluster) compareUnfinished(part model.Part, goal model.Goal, progress model.PartProgress) {
@@ -89,9 +96,6 @@ func (c *cluster) compareDatabases(goal model.Goal) {
 					c.add(key, m.ID, settling, "its database runs with another version or other settings",
 						"run `ferryman restart` to roll them out again")
 				}
-			}
-			for _, warning := range svc.LastKnown().Overridden {
-				c.add("database.parameters", m.ID, settling, warning, "")
 			}
 		}
 	}

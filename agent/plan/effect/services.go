@@ -23,6 +23,25 @@ func (c *cluster) compareGenerations() {
 	}
 }
 
+// compareSources requires a standby cluster to stream from its sources once they have changed.
+// After a demotion, they may be unable to serve until their own promotion.
+func (c *cluster) compareSources() {
+	policy := c.State.StandbyPolicy()
+	if c.State.Standby == nil || policy == nil || len(policy.Sources) == 0 || policy.Promote != nil ||
+		c.isChanged("standby.demote") || !c.isChanged("standby.sources", "standby.sourceCA") {
+		return
+	}
+	for _, m := range c.databases {
+		for _, svc := range c.serving(m) {
+			in := svc.LastKnown()
+			if !slices.Contains(policy.Sources, in.Following) || !in.Streaming && c.doc.NodeSettings[m.Name].ApplyDelay == 0 {
+				c.add("standby.sources", m.ID, settling, c.explain(m.ID, "only from the archive",
+					cmp.Or(in.Reason, "its database streams from none of the sources")), "", "standby.sourceCA")
+			}
+		}
+	}
+}
+
 func (c *cluster) compareTLS() {
 	const managed = "database.tls.managed"
 	policy, verifiable := c.doc.Database.TLS, c.State.DatabaseCA.Verifiable()
