@@ -132,7 +132,7 @@ func (m *Manager) Refuses(ctx context.Context, db *local.Conn, in info.Fields) (
 		return "", err
 	}
 	const why = "the last RDB snapshot failed and stop-writes-on-bgsave-error is on; "
-	if m.lacksSnapshotSpace() {
+	if m.lacksSnapshotSpace(in) {
 		return why + "free up disk space in " + m.cfg.Dir, nil
 	}
 	return why + "the agent will retry it; see the Redis log for the cause, and the kernel log for an OOM kill", nil

@@ -76,13 +76,13 @@ type snapshotRetry struct {
 // Redis itself waits for a save point, which a server without writes may never reach.
 func (m *Manager) RetrySnapshot(ctx context.Context) error {
 	last := m.retry.Load()
-	if time.Now().Before(last.next) || m.lacksSnapshotSpace() { // it would fill the disk under the AOF
+	if time.Now().Before(last.next) {
 		return nil
 	}
 	return m.server.WhileRunning(ctx, func(db *local.Conn, in info.Fields) error {
 		busy := in["rdb_bgsave_in_progress"] != "0" || in["aof_rewrite_in_progress"] != "0" || in.Loading() ||
 			in["master_sync_in_progress"] == "1" || m.stops(in)
-		if in["rdb_last_bgsave_status"] != "err" || busy {
+		if in["rdb_last_bgsave_status"] != "err" || busy || m.lacksSnapshotSpace(in) { // it would fill the disk under the AOF
 			return nil
 		}
 		pause := min(max(2*last.pause, 5*time.Second), 5*time.Minute)
@@ -92,9 +92,10 @@ func (m *Manager) RetrySnapshot(ctx context.Context) error {
 }
 
 // lacksSnapshotSpace reports whether the disk has no space for another snapshot like the last one.
-func (m *Manager) lacksSnapshotSpace() bool {
+// The base of the AOF is a snapshot too, and may be the later one.
+func (m *Manager) lacksSnapshotSpace(in info.Fields) bool {
 	free, _, err := hostfs.Space(m.cfg.Dir)
-	return err == nil && model.Bytes(free) < m.dir.SizeOf(conf.RDBName)+model.FullDisk
+	return err == nil && model.Bytes(free) < max(m.dir.SizeOf(conf.RDBName), in.Bytes("aof_base_size"))+model.FullDisk
 }
 
 // Preserve preserves data that the source may lack and returns their path. The original files stay
