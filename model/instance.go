@@ -141,6 +141,8 @@ type Instance struct {
 	// ReadOnly is why a setting makes a Writable instance reject ordinary writes, for example
 	// default_transaction_read_only or Redis's maxmemory. It causes no repair or failover.
 	ReadOnly string `json:"readOnly,omitempty"`
+	// AtLimit reports that ReadOnly is due to a limit that was reached, and so is not intended.
+	AtLimit bool `json:"atLimit,omitempty"`
 	// Saturated is why the instance refuses new clients while it serves existing ones, for example
 	// because all of its connections are in use. It causes no repair or failover.
 	Saturated string `json:"saturated,omitempty"`

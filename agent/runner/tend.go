@@ -18,6 +18,9 @@ func (w *watcher) tend(ctx context.Context) {
 	tender, ok := w.svc.Engine.(dbhooks.Tender)
 	failures := 0
 	for ok && pause(ctx, wait.Tick(tendEvery)) == nil {
+		if reader, ok := tender.(inspector); ok && w.r.deps.Paused() && w.status().Up() {
+			reader.Inspect(ctx)
+		}
 		w.whileManaged(func() {
 			err := tender.Tend(ctx)
 			if failures++; err == nil {
@@ -30,6 +33,10 @@ func (w *watcher) tend(ctx context.Context) {
 		})
 	}
 }
+
+// inspector is an engine whose Tend also finds out whether clients can write. Inspect does only
+// that, so the status stays true during a pause.
+type inspector interface{ Inspect(context.Context) }
 
 // diskProber is an engine that writes to its disks in order to report Instance.DiskFailed.
 type diskProber interface{ ProbeDisk() }

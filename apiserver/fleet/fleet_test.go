@@ -96,6 +96,11 @@ func TestHealth(t *testing.T) {
 		"warning node-warning":        func(r *model.Report) { instance(r, "b").Warnings = []string{"disk"} },
 		"warning desired-rejected":    func(r *model.Report) { r.State.Refused = &model.Refusal{At: start} },
 		"warning too-few-nodes":       func(r *model.Report) { r.State.Accepted.Document.Nodes = 3 },
+		"warning writes-unavailable":  func(r *model.Report) { instance(r, "a").ReadOnly = "a setting" },
+		"critical writes-unavailable": func(r *model.Report) { instance(r, "a").ReadOnly, instance(r, "a").AtLimit = "wraparound", true },
+		"warning slot-gap": func(r *model.Report) {
+			r.State.Slots = &model.SlotRecord{Gaps: []model.SlotGap{{Slot: "s1", At: start}, {Slot: "s2", At: start}}}
+		},
 		"warning backup": func(r *model.Report) {
 			r.Backups = &model.BackupStatus{Problems: []string{"the last backup failed"}}
 		},

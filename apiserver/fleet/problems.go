@@ -87,12 +87,13 @@ func IsObserving(r model.Report) bool {
 
 func (f *findings) writes(w model.Writes, r model.Report) {
 	health := HealthCritical
+	primary, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot)
 	switch {
 	case w.Status == model.WritesAvailable, w.Code == model.CodeStandby:
 		return
 	case w.Code == "switchover", w.Code == model.CodeStopped, w.Code == "major-upgrade" && isPlannedDowntime(r):
 		health = HealthBusy
-	case w.Code == model.CodeReadOnlyDefault:
+	case w.Code == model.CodeReadOnlyDefault && !primary.LastKnown().AtLimit:
 		health = HealthWarning
 	case w.Status == model.WritesUnknown && awaitsAgentUpdate(r):
 		health = HealthBusy
@@ -181,14 +182,14 @@ func (f *findings) state(r model.Report) {
 			f.add(HealthWarning, codeDataLoss, s.NodeName(e.Node), e.Text, "ferryman events")
 		}
 	}
-	for _, gap := range s.Slots.RecentGaps(r.Time) {
+	for _, gap := range model.MergeGaps(s.Slots.RecentGaps(r.Time)) {
 		f.add(HealthWarning, string(model.EventSlotGap), "", gap.String(), "ferryman events")
 	}
 }
 
 func (f *findings) node(r model.Report, m model.Member) {
 	if fault, planned := nodeFault(r, m); planned {
-		f.add(HealthBusy, "node-busy", m.Name, m.Name+": "+fault, "")
+		f.add(HealthBusy, "node-busy", m.Name, m.Name+": "+strings.TrimPrefix(fault, "is "), "")
 	} else if fault != "" {
 		f.add(HealthWarning, "node-unhealthy", m.Name, m.Name+": "+fault, "ferryman status")
 	}
@@ -213,6 +214,8 @@ func (f *findings) attention(r model.Report) {
 		case node != "" && text == model.Shorten(render.Absence(r, m)):
 			continue // reported for its node
 		case row[0].Tone != render.ToneWarn && row[0].Tone != render.ToneBad:
+			continue
+		case code == "slot": // reported as a slot gap
 			continue
 		case code == "quarantined": // it outlasts the failed rollout, and needs no action
 			continue

@@ -33,6 +33,7 @@ var _ interface {
 	dbhooks.ShutdownChecker
 	dbhooks.Stopper
 	dbhooks.Tender
+	Inspect(context.Context)
 	handback.Engine
 } = (*sqlNode)(nil)
 

@@ -139,7 +139,11 @@ func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 		}
 		admin("alter " + scope + " reset default_transaction_read_only")
 		admin("select pg_reload_conf()")
-		n.untilWithUpkeep("the default is reset", noWarnings)
+		n.until("the default is reset, during a pause", func(in model.Instance) bool {
+			n.Due()
+			n.Inspect(t.Context())
+			return noWarnings(in)
+		})
 	}
 }
 

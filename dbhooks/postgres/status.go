@@ -133,7 +133,7 @@ func (e *Engine) observe(
 		e.archive.Describe(in, out)
 		if found := e.obstacles.Load(); time.Since(found.At) < obstaclesLifetime {
 			out.Warnings = append(out.Warnings, found.Warnings...)
-			out.Saturated, out.ReadOnly = found.Lockout, found.ReadOnly
+			out.Saturated, out.ReadOnly, out.AtLimit = found.Lockout, found.ReadOnly, found.AtLimit
 		}
 		if unadopted {
 			if out.Adoption, err = e.checker.Adoption(ctx, c, in); err != nil {

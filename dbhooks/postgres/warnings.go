@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -29,9 +30,25 @@ const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]'
 const (
 	// obstaclesInterval is well below the time within which the status must notice a lockout.
 	obstaclesInterval = 3 * time.Second
-	// obstaclesLifetime keeps a finding from outlasting its cause during a pause, which stops Tend.
+	// obstaclesLifetime keeps a finding from outlasting its cause while the search fails or hangs.
 	obstaclesLifetime = time.Minute
 )
+
+// Inspect updates what Tend would find out about the clients' obstacles, and changes nothing. The
+// agent calls it instead of Tend while the cluster is paused.
+func (e *Engine) Inspect(ctx context.Context) {
+	st, data, err := e.data.Load()
+	if err != nil || st.Epoch == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
+	defer cancel()
+	p, _ := postmaster.Find(data)
+	if c, in, err := e.monitor.Watch(ctx, p); err == nil { // Status reports the error
+		defer e.monitor.Release(c)
+		e.tendObstacles(ctx, c, in)
+	}
+}
 
 // tendObstacles finds out what keeps clients from connecting or writing, if that is due.
 func (e *Engine) tendObstacles(ctx context.Context, c *session.Client, in session.Info) {

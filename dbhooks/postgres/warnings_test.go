@@ -48,18 +48,20 @@ func TestBlockedLoginsAreReported(t *testing.T) {
 	n := o.primary
 	holder := n.openSession("template1")
 	n.until("it has a session", observable)
-	holder("begin; reindex table pg_class")
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	// The abandoned backend keeps waiting.
-	if conn, err := client(ctx, n.cfg, "template1"); err == nil {
-		t.Fatal("a client connected despite the lock", conn.Close(ctx))
+	for _, lock := range []string{"reindex table pg_class", "lock pg_database"} {
+		holder("begin; " + lock)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		// The abandoned backend keeps waiting.
+		if conn, err := client(ctx, n.cfg, "template1"); err == nil {
+			t.Fatal("a client connected despite", lock, conn.Close(ctx))
+		}
+		cancel()
+		n.untilWithUpkeep(lock+" is reported", func(in model.Instance) bool {
+			return strings.Contains(in.Saturated, "pg_locks")
+		})
+		holder("rollback")
+		n.untilWithUpkeep("the warning ends", noWarnings)
 	}
-	n.untilWithUpkeep("the lock is reported", func(in model.Instance) bool {
-		return strings.Contains(in.Saturated, "pg_locks")
-	})
-	holder("rollback")
-	n.untilWithUpkeep("the warning ends", noWarnings)
 }
 
 func TestServerWideSynchronousCommitIsReported(t *testing.T) {

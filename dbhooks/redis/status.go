@@ -164,6 +164,7 @@ func (m *monitor) statusPrimary(ctx context.Context, db *local.Conn, st datadir.
 	out.Writable = !fenced && !in.Loading()
 	if out.Writable {
 		out.ReadOnly = cmp.Or(in.OutOfMemory(), in.LacksReplicas(needed), in.PausesWrites())
+		out.AtLimit = in.OutOfMemory() != ""
 		if out.Refuses, err = m.persistence.Refuses(ctx, db, in); err != nil {
 			return err
 		}

@@ -168,6 +168,13 @@ func (s *Monitor) Tend(ctx context.Context) error {
 	return err
 }
 
+// Inspect is the part of Tend that decides whether inserts work. The agent calls it during a pause.
+func (s *Monitor) Inspect(ctx context.Context) {
+	if db, err := s.DB(); err == nil { // Status reports the error
+		s.findFullNode(ctx, db)
+	}
+}
+
 // tendTables lists the local tables, and keeps new ones from being created by mistake.
 func (s *Monitor) tendTables(ctx context.Context, db *sql.DB) error {
 	ctx, cancel := context.WithTimeout(ctx, ndbinfo.SelectTimeout)

@@ -26,23 +26,29 @@ const allDatabasesReadOnly = `coalesce((select bool_and(oid in (select setdataba
 		where setrole = 0 and setting ~* '^default_transaction_read_only=(on|t|y|1)'))
 	from pg_database where datallowconn and not datistemplate), false)`
 
-// obstaclesQuery returns an obstacleCounts.
+// lockoutQuery returns a lockoutCauses. It reads no catalog, because one of them may be locked.
 //
 // Logins are blocked if a session that has not finished starting waits for a lock, as during
 // REINDEX or VACUUM FULL of a system catalog. Before PostgreSQL 18, such a session has no activity
-// yet. Advisory locks and CREATE INDEX CONCURRENTLY wait for a long time by design. PostgreSQL
-// ignores a database whose DROP was interrupted, which has the connection limit -2. Version 13 has
-// no waitstart.
+// yet.
+const lockoutQuery = `select json_build_object('exhausted', ` + connectionsExhausted + `,
+	'blocked', exists (select from pg_lock_status() where not granted and locktype = 'relation'
+		and pid not in (select pid from pg_stat_get_activity(null) where state is distinct from 'starting')),
+	'preloads', concat(current_setting('session_preload_libraries'), current_setting('local_preload_libraries')) <> '')`
+
+type lockoutCauses struct{ Exhausted, Blocked, Preloads bool }
+
+// obstaclesQuery returns the obstacleCounts of a primary.
+//
+// Advisory locks and CREATE INDEX CONCURRENTLY wait for a long time by design. PostgreSQL ignores a
+// database whose DROP was interrupted, which has the connection limit -2. Version 13 has no
+// waitstart.
 const obstaclesQuery = `with awaited as (select pid, locktype, (to_json(l)->>'waitstart')::timestamptz as waitstart
 		from pg_lock_status() l where not granted),
 	stalled as (select pid, waitstart from awaited join pg_stat_get_activity(null) using (pid)
 		where backend_type = 'client backend' and locktype not in ('advisory', 'virtualxid')),
 	databases as (select * from pg_database where datconnlimit <> -2)
-select json_build_object('exhausted', ` + connectionsExhausted + `,
-	'blocked', exists (select from awaited where locktype = 'relation'
-		and pid not in (select pid from pg_stat_get_activity(null) where state is distinct from 'starting')),
-	'preloads', concat(current_setting('session_preload_libraries'), current_setting('local_preload_libraries')) <> '',
-	'readOnly', not pg_is_in_recovery() and (` + session.ReadOnlyByDefault + ` or ` + allDatabasesReadOnly + `),
+select json_build_object('readOnly', ` + session.ReadOnlyByDefault + ` or ` + allDatabasesReadOnly + `,
 	'waiters', (select count(*) from stalled),
 	'firstWaiter', (select json_build_object('pid', pid, 'since', extract(epoch from waitstart)) from stalled
 		where waitstart < now() - interval '5s' order by waitstart limit 1),
@@ -63,9 +69,9 @@ select coalesce((select to_json(case when pid = 0 then 'a prepared transaction; 
 	from queue left join pg_stat_activity using (pid) where depth > 0 and pid is not null order by depth desc limit 1), 'null')`
 
 type obstacleCounts struct {
-	Exhausted, Blocked, Preloads, ReadOnly bool
-	Waiters                                int
-	FirstWaiter                            struct {
+	ReadOnly    bool
+	Waiters     int
+	FirstWaiter struct {
 		PID   int
 		Since session.Instant
 	}
@@ -120,13 +126,14 @@ type Obstacles struct {
 	At       time.Time
 	Lockout  string   // why new clients cannot connect
 	ReadOnly string   // why a primary rejects writes
+	AtLimit  bool     // ReadOnly is due to wraparound protection
 	Warnings []string // they include both
 }
 
-// FindObstacles inspects the server through the monitoring session c. Only Tend may call it.
+// FindObstacles inspects the server through the monitoring session c. It must not run concurrently.
 func (m *Monitor) FindObstacles(ctx context.Context, c *session.Client, in session.Info) (o Obstacles, err error) {
-	var found obstacleCounts
-	if err := c.Query(ctx, obstaclesQuery, &found); err != nil {
+	var logins lockoutCauses
+	if err := c.Query(ctx, lockoutQuery, &logins); err != nil {
 		return o, err
 	}
 	o.At = time.Now()
@@ -138,17 +145,21 @@ func (m *Monitor) FindObstacles(ctx context.Context, c *session.Client, in sessi
 	}
 	const lockout = "new clients cannot connect, because "
 	switch {
-	case found.Blocked:
+	case logins.Blocked:
 		o.Lockout = warn(lockout + "a transaction has locked a system catalog; wait for it, or find it in pg_locks")
-	case found.Exhausted:
+	case logins.Exhausted:
 		o.Lockout = warn(lockout + "all connection slots that are not reserved are in use; " +
 			"end idle sessions, or raise max_connections")
-	case found.Preloads && m.testPreload(ctx, in) != "":
+	case logins.Preloads && m.testPreload(ctx, in) != "":
 		o.Lockout = warn(lockout + "a library fails to load (" + m.preload.failure + "); " +
 			"correct session_preload_libraries or local_preload_libraries, and reload")
 	}
-	if in.Replica {
+	if in.Replica || logins.Blocked {
 		return o, nil
+	}
+	var found obstacleCounts
+	if err := c.Query(ctx, obstaclesQuery, &found); err != nil {
+		return o, err
 	}
 	if data, _ := m.data.Path(); found.ReadOnly && !datadir.IsBallastReleased(data) {
 		o.ReadOnly = "default_transaction_read_only is on"
@@ -156,7 +167,7 @@ func (m *Monitor) FindObstacles(ctx context.Context, c *session.Client, in sessi
 			"so clients must override it to write; reset it and reload unless that is intended")
 	}
 	if why := warn(found.XID.describe("transaction")); found.XID.Age >= stopAge {
-		o.ReadOnly = why
+		o.ReadOnly, o.AtLimit = why, true
 	}
 	warn(found.Multixact.describe("multixact")) // most writes need none
 	var blocker string

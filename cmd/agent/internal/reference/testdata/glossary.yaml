@@ -251,6 +251,7 @@ status:
   overridden: Those of `warnings` that say that a parameter of the desired state is not in effect.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
+  atLimit: "`readOnly` is due to a limit, not to a setting. The dashboard then shows it as critical."
   readOnly: Why a setting makes a writable primary reject ordinary writes. Causes no repair.
   recoveryTarget: The point to which an operator is recovering the data by hand. A plain `resume` is refused.
   unapplied: Replay is paused or delayed, and a promotion would apply changes that queries do not show yet.
