@@ -144,6 +144,12 @@ func TestPrimaryRejectsWrites(t *testing.T) {
 		{"a switchover begins after two lease periods", full(watched(3)).down("n1", 10*time.Second), "begin-switchover n3", ""},
 		{"no switchover begins before two lease periods", full(watched(3)).down("n1", 10*time.Second-1), "", "refuses-writes"},
 		{"no switchover begins in manual mode", full(calm(3)).down("n1", time.Hour), "", "refuses-writes"},
+		{"a new replica is not tried before it has its certificate", func() *sit {
+			x := full(watched(3)).down("n1", time.Hour).document(func(d *model.Document) { d.Database.TLS.Managed = true })
+			x.s.DatabaseCA = &model.DatabaseCA{Nodes: map[model.NodeID]model.CertifiedNode{"n1": {Issuer: "ca"}}}
+			justHealthy := func(v *model.NodeView) { v.HealthySince = t0.Add(-time.Second) }
+			return x.view("n2", justHealthy).view("n3", justHealthy)
+		}(), "", "refuses-writes"},
 		{"a replica that would also reject writes is skipped", full(watched(3)).down("n1", time.Hour).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }).
 			view("n3", func(v *model.NodeView) { v.HealthySince = time.Time{} }), "begin-switchover n2", ""},
 		{"no switchover begins if all replicas are in maintenance", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "", "refuses-writes"},

@@ -107,12 +107,23 @@ func whyRejected(c *facts.Cluster, id model.NodeID, consent model.Consent) strin
 	if c.IsReportedLost(id) {
 		return "its host was reported as lost within provision_timeout, so the provisioner may still destroy it"
 	}
+	if awaitsCertificate(c, id) {
+		return "it has not reported its certificate yet"
+	}
 	harm := disruption.Preview(c, disruption.Action{Kind: disruption.Switchover, Node: id, Consent: consent}).Harm()
 	why := cmp.Or(harm.Reason, whyNotRetried(c, id))
 	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
 		return CandidateRejection(c, last)
 	}
 	return why
+}
+
+// awaitsCertificate reports whether a node that has just become healthy lacks the certificate that
+// the primary has. That is a matter of moments, but its preflight would rule it out for rejectFor.
+func awaitsCertificate(c *facts.Cluster, id model.NodeID) bool {
+	ca := c.State.DatabaseCA
+	return ca != nil && c.State.TLSPolicy().Managed && ca.Nodes[id].Issuer == "" && ca.Nodes[c.State.Primary.Node].Issuer != "" &&
+		c.Elapsed(c.View.Nodes[id].HealthySince) < 2*facts.ReportGrace
 }
 
 // whyNotRetried returns why an aborted switchover is not repeated with the given candidate yet, or
