@@ -131,10 +131,10 @@ func (c *realCluster) checkFullSpaces() {
 	}
 	repeatUntil := func(failure, statement, want string) {
 		for range 10_000 {
-			const temporary = 1297
+			const temporary, rolledBack = 1297, 1180
 			if _, err := c.db().Exec(statement); err != nil && strings.Contains(err.Error(), failure) {
 				break
-			} else if sqlrow.ErrorNumber(err) != temporary {
+			} else if n := sqlrow.ErrorNumber(err); n != temporary && n != rolledBack {
 				must(t, err)
 			}
 		}
