@@ -30,13 +30,19 @@ type writesSeen struct {
 	settled atomic.Uint64 // a Raft term whose leader this node has followed for leaderSettles
 }
 
-// seesWrites reports whether a database of this node is writable, or a settled leader has recorded
+// seesWrites reports whether a database of this node can commit, or a settled leader has recorded
 // no outage.
 func (n *node) seesWrites(services []model.ServiceStatus) bool {
 	s, raft := n.group.State(), n.group.Raft.Status()
 	_, deployed := s.Complete[model.PartDatabase]
 	return deployed && s.Outage == nil && raft.LeaderID != "" && raft.Term == n.writesSeen.settled.Load() ||
-		slices.ContainsFunc(services, func(svc model.ServiceStatus) bool { return svc.LastKnown().Writable })
+		slices.ContainsFunc(services, mayCommit)
+}
+
+func mayCommit(svc model.ServiceStatus) bool {
+	in := svc.LastKnown()
+	lacksReplicas := in.Detail != nil && max(len(in.Replicas), len(in.Detail.Streams)) < in.SyncReplicas
+	return in.Writable && !in.CommitsStalled && !lacksReplicas
 }
 
 // lastSawWrites returns NodeStatus.WritesSeen.

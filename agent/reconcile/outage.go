@@ -18,6 +18,9 @@ const recordOutageAfter = 2 * time.Second
 // for the rest of the bootstrap.
 const firstWritesWithin = 5 * time.Second
 
+// longestElection is how long a cluster with a quorum can be without a leader.
+const longestElection = 10 * time.Second
+
 // outageTracker remembers since when clients have been unable to write.
 type outageTracker struct {
 	last model.Writes
@@ -51,7 +54,9 @@ func (o *outageTracker) observe(s model.State, v model.View, now time.Time) mode
 	// A switchover's steps have more exact times.
 	if w.Status == model.WritesUnavailable && w.OrEarlier && !o.sawWrites && !o.forming && s.Switchover == nil {
 		if at := writesLastSeen(s, v); !at.IsZero() && at.Before(w.Since) {
-			w.Since, w.OrEarlier = at, false
+			if w.Since, w.OrEarlier = at, false; v.Since.Sub(at) > longestElection {
+				w.Reason = "the agents had no quorum, as when hosts are down; afterwards, " + w.Reason
+			}
 		}
 	}
 	o.last = w

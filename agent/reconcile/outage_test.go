@@ -73,7 +73,7 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 		var leader outageTracker
 		for i, c := range tt.seen {
 			now, svc := at(30+i), model.ServiceStatus{Instance: model.Instance{Running: c == 'w', Writable: c == 'w'}}
-			v := model.View{Nodes: map[model.NodeID]model.NodeView{"n2": {Reachable: true, Status: model.NodeStatus{WritesSeen: tt.replica}}}}
+			v := model.View{Since: at(30), Nodes: map[model.NodeID]model.NodeView{"n2": {Reachable: true, Status: model.NodeStatus{WritesSeen: tt.replica}}}}
 			if c == 'w' || c == 'd' {
 				v.Nodes["n1"] = model.NodeView{Reachable: true, Status: model.NodeStatus{WritesSeen: tt.primary, Services: []model.ServiceStatus{svc}}}
 			} else if c == 'x' {
@@ -91,6 +91,9 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 		}
 		var got []string
 		for _, o := range s.Outages {
+			if blamed := strings.Contains(o.Reason, "no quorum"); blamed != (o.From.Second() < 5) {
+				t.Errorf("%s: the outage from second %d has the cause %q", tt.name, o.From.Second(), o.Reason)
+			}
 			got = append(got, fmt.Sprintf("%s %d-%d%s", o.Status, o.From.Second(), o.To.Second(), map[bool]string{true: " or earlier"}[o.OrEarlier]))
 		}
 		if strings.Join(got, ", ") != tt.want {

@@ -82,6 +82,8 @@ func observeWrites(r model.Report) model.Writes {
 	case observed && s.Switchover != nil && !svc.LastKnown().Writable:
 		w = writesUnavailable("switchover", "switchover from %s to %s is in progress",
 			s.Members[s.Switchover.From].Name, s.Members[s.Switchover.To].Name)
+	case observed && !svc.LastKnown().Writable && isBeingStopped(s, s.Primary.Node):
+		w = writesUnavailable("stopping", "Ferryman is stopping the database on primary %s", name)
 	case observed:
 		w = writesOn(r, name, svc)
 	case lease.IsEnforced() && s.Unmanaged == nil && r.View.Lease.Quiet >= lease.Longest:
@@ -94,6 +96,13 @@ func observeWrites(r model.Report) model.Writes {
 		w.Since = node.Contact
 	}
 	return w
+}
+
+// isBeingStopped reports whether planned work has a step that stops a node's database.
+func isBeingStopped(s model.State, id model.NodeID) bool {
+	return slices.ContainsFunc(s.Steps, func(st model.Step) bool {
+		return st.Open() && st.Node == id && st.Op == model.OpStop && st.Rule != model.RuleRepair && st.Rule != model.RulePrimary
+	})
 }
 
 // writesOnAnyNode assesses all writable services. It returns false if there is none.

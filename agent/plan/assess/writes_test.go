@@ -49,6 +49,9 @@ func TestAssessWrites(t *testing.T) {
 	}{
 		{"healthy", func(*pair) {}, yes, "n1"},
 		{"crashed", func(p *pair) { *p.primary = model.Instance{LastError: "FATAL: x"} }, no, "FATAL: x"},
+		{"a planned restart", func(p *pair) {
+			*p.primary, p.State.Steps = model.Instance{}, []model.Step{{Op: model.OpStop, Node: "n1", Rule: model.RuleUpgrade}}
+		}, no, "Ferryman is stopping"},
 		{"fenced", func(p *pair) { p.primary.Writable = false }, no, "read-only"},
 		{"not promoted yet", func(p *pair) {
 			p.primary.Writable, p.primary.Reason, p.primary.LastError = false, "in recovery", "FATAL: x"

@@ -131,7 +131,7 @@ writes:
   restore: A restore has fenced the primary, and the restored database is not accepting writes yet.
   group-down: No member of a node group is up.
   commits-stalled: Commits are making no progress, as when NDB has not yet detected the failure of a data node.
-  no-new-sessions: Existing sessions can write, but new ones cannot start, because all connections are in use, a system catalog is locked or a preloaded library is missing.
+  no-new-sessions: Existing sessions can write, but new ones cannot start, because all connections are in use, a system catalog is locked, a preloaded library is missing or a firewall drops them.
   slow-commits: Commits keep waiting a second or more for synchronous replicas, as over a congested link.
   no-server: No service that clients connect to accepts writes.
   read-only-default: "The primary is healthy, but a setting or limit rejects writes: `default_transaction_read_only`, transaction ID wraparound, or `maxmemory` or `min-replicas-to-write` in Redis."
@@ -147,6 +147,7 @@ writes:
   standby: The cluster is a standby of another one.
   starting: The primary is loading or recovering its data.
   stopped: The desired state has stopped the cluster.
+  stopping: Ferryman is stopping the primary's database for planned work, such as a restart in place.
   switchover: A switchover is in progress.
   sync-replicas: Too few synchronous replicas are streaming or confirming commits, or the agent of a required one is unreachable.
   unobservable: The agent cannot query the primary. Availability is unknown.
