@@ -66,7 +66,7 @@ func (e *Engine) AccessRules(ctx context.Context, address string) ([]string, err
 		return nil, fmt.Errorf("%w: pg_hba.conf on %s is empty or invalid; correct the errors that the view "+
 			"pg_hba_file_rules shows there", model.ErrRefused, address)
 	}
-	return accessRules(text), checkNotHidden(parsed, e.dialer.User())
+	return access.SplitRules(text), checkNotHidden(parsed, e.dialer.User())
 }
 
 // checkNotHidden refuses rules that would be hidden by those for the agents, which precede
@@ -79,20 +79,6 @@ func checkNotHidden(rules access.Rules, agentRole string) error {
 	return fmt.Errorf("%w: the agents' rules would precede %q, so role postgres would have to log in as they do from the "+
 		"cluster's hosts; give the agents their own role in database.username, or set database.access first",
 		model.ErrRefused, rules[i])
-}
-
-// accessRules returns the rules of a pg_hba.conf, each on one line.
-func accessRules(text string) (rules []string) {
-	for line := range strings.Lines(strings.NewReplacer("\\\r\n", "", "\\\n", "").Replace(text)) {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
-			continue
-		}
-		if !strings.Contains(line, `"`) { // otherwise the spaces may matter
-			line = strings.Join(strings.Fields(line), " ")
-		}
-		rules = append(rules, line)
-	}
-	return rules
 }
 
 // application is what exists of an application.

@@ -145,6 +145,16 @@ func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 			return noWarnings(in)
 		})
 	}
+	admin("create role shop")
+	admin("create database shop owner shop")
+	for _, scope := range []string{"database shop", "role shop"} {
+		admin("alter " + scope + " set default_transaction_read_only = on")
+		if in := n.untilWithUpkeep(scope, warnsOf("or for its owner")); in.ReadOnly != "" {
+			t.Errorf("%s: got %q, but other sessions can write", scope, in.ReadOnly)
+		}
+		admin("alter " + scope + " reset default_transaction_read_only")
+		n.untilWithUpkeep("the default is reset", noWarnings)
+	}
 }
 
 func TestStoppedServerReportsInvalidConfiguration(t *testing.T) {

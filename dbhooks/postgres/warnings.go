@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -96,9 +97,11 @@ func (e *Engine) publishWarnings() {
 
 const alteredWarning = "ALTER SYSTEM overrides the desired state for"
 
-// overridden returns the warnings about desired parameters that are not in effect.
+// overridden returns the warnings about desired parameters and rules that are not in effect.
 func (e *Engine) overridden() []string {
-	return slices.DeleteFunc(slices.Clone(e.tendWarnings.Load()), func(w string) bool { return !strings.HasPrefix(w, alteredWarning) })
+	return slices.DeleteFunc(slices.Clone(e.tendWarnings.Load()), func(w string) bool {
+		return !strings.HasPrefix(w, alteredWarning) && !strings.HasPrefix(w, access.EditedWarning)
+	})
 }
 
 // findOverrides returns a warning for each kind of setting that overrides the desired state.

@@ -64,6 +64,24 @@ func TestBlockedLoginsAreReported(t *testing.T) {
 	}
 }
 
+func TestEditedAccessRulesAreReported(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).bootstrap()
+	const rule = "host all all 127.0.0.0/8 scram-sha-256"
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{model.ParameterAccess: rule}})
+	path := n.ask("select current_setting('hba_file')")
+	edit := func(old, new string, reported int) {
+		text, err := os.ReadFile(path)
+		succeed(t, err)
+		succeed(t, os.WriteFile(path, []byte(strings.Replace(string(text), old, new, 1)), 0o600))
+		n.ask("select pg_reload_conf()")
+		n.untilWithUpkeep("the status follows "+new, func(in model.Instance) bool { return len(in.Overridden) == reported })
+	}
+	const added = "host shop shop all reject\n"
+	edit(rule, added+rule, 1)
+	edit(added, "# "+added, 0)
+}
+
 func TestServerWideSynchronousCommitIsReported(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, nil)

@@ -117,7 +117,7 @@ const (
 	// The PostgreSQL engine's tests that depend on what differs between major versions: the formats
 	// of WAL and pg_control, catalogs, parameters, log messages, and the options of pg_rewind,
 	// pg_basebackup and pgBackRest. The other tests run on one version.
-	versionSensitiveTests = "Conformance Adoption AccessRules LocaleEncodingAndChecksums SynchronousReplication " +
+	versionSensitiveTests = "Conformance Adoption ManagedAccessRules LocaleEncodingAndChecksums SynchronousReplication " +
 		"Rewind RewindCrashedServers CloneFromAStandby TablespacesAreCopied PointInTimeRecovery " +
 		"PositionOnDiskIncludesWALAfterTheCheckpoint PositionOfStandbyOnRecycledSegment ReceivedLSNInsideARecord " +
 		"PrimaryThatLostWALStartsANewTimeline FailoverArchivesTheBacklog ReplicaBeyondWALRetentionIsRecloned " +

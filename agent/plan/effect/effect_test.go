@@ -154,10 +154,11 @@ func TestGaps(t *testing.T) {
 			f.db.Roles = map[string]model.RoleSpec{"sql": {Count: 2}}
 		}, "database.roles", never},
 
-		"a rollout is open":   {func(f *fixture) { f.db.Parameters = parameters; f.rollout(model.PartOpen) }, "database.parameters", never},
-		"it was rolled back":  {func(f *fixture) { f.db.Access = []string{"rule"}; f.rollout(model.PartReverted) }, "database.access", now},
-		"a node lacks it":     {func(f *fixture) { f.db.Parameters = parameters; f.lose("n2"); f.lose("n3") }, "database.parameters n1", later},
-		"a server ignores it": {func(f *fixture) { f.in("n2").Overridden = []string{"ALTER SYSTEM"} }, "database.parameters n2", later},
+		"a rollout is open":     {func(f *fixture) { f.db.Parameters = parameters; f.rollout(model.PartOpen) }, "database.parameters", never},
+		"it was rolled back":    {func(f *fixture) { f.db.Access = []string{"rule"}; f.rollout(model.PartReverted) }, "database.access", now},
+		"a node lacks it":       {func(f *fixture) { f.db.Parameters = parameters; f.lose("n2"); f.lose("n3") }, "database.parameters n1", later},
+		"its rules were edited": {func(f *fixture) { f.in("n2").Overridden = []string{"database.access was edited"} }, "database.access n2", later},
+		"a server ignores it":   {func(f *fixture) { f.in("n2").Overridden = []string{"ALTER SYSTEM"} }, "database.parameters n2", later},
 
 		"required":                     {change: func(f *fixture) { f.synchronous(required, 1, 1) }},
 		"commits are asynchronous":     {func(f *fixture) { f.synchronous(required, 0, 0) }, "database.durability n1", later},

@@ -30,7 +30,11 @@ func (c *cluster) compareGoals() {
 	for _, m := range c.databases {
 		for _, svc := range c.serving(m) {
 			for _, warning := range svc.LastKnown().Overridden {
-				c.add("database.parameters", m.ID, settling, warning, "")
+				key := "database.parameters"
+				if strings.Contains(warning, "database.access") {
+					key = "database.access"
+				}
+				c.add(key, m.ID, settling, warning, "")
 			}
 		}
 	}

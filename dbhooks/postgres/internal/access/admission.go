@@ -262,11 +262,14 @@ func (m *Manager) Tend(ctx context.Context, c *session.Client, in session.Info, 
 	defer m.rulesMu.Unlock()
 	path, err := os.Readlink(filepath.Join(m.cfg.Dir, rulesName))
 	if err != nil { // the desired state has no rules
-		m.warnings = nil
+		m.warnings, m.edited = nil, nil
 		return nil
 	}
 	inputs := fmt.Sprint(m.Members(), m.hasPoolers(), in.Loaded, m.cfg.CurrentPassword(), m.dialer.LoginError())
 	if c != nil && inputs == m.admittedFor && time.Since(m.admitted) < admissionEvery {
+		if m.edited != nil { // a change of the desired rules may have been in progress
+			m.edited = m.findEdit(path)
+		}
 		return nil
 	}
 	if m.warnings, err = m.updateAdmission(ctx, c, in); err == nil {
@@ -276,7 +279,7 @@ func (m *Manager) Tend(ctx context.Context, c *session.Client, in session.Info, 
 		m.warnings = []string{fmt.Sprintf("cannot update the rules for cluster members in %s: %v", path, err)}
 		return err
 	}
-	m.admitted, m.admittedFor = time.Now(), inputs
+	m.admitted, m.admittedFor, m.edited = time.Now(), inputs, m.findEdit(path)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -21,6 +22,7 @@ type Manager struct {
 	admitted    time.Time  // when Tend last checked the members' rules
 	admittedFor string     // their inputs at that time
 	warnings    []string   // what it found
+	edited      []string   // the result of findEdit
 
 	quietSince       time.Time // since when DemandTLS has seen no session without TLS
 	hasNoLenientRule bool      // DemandTLS has nothing to do
@@ -35,9 +37,9 @@ func New(
 
 // ResetUpkeep makes the next call of Tend check the rules.
 func (m *Manager) ResetUpkeep() {
-	m.admitted, m.admittedFor, m.warnings = time.Time{}, "", nil
+	m.admitted, m.admittedFor, m.warnings, m.edited = time.Time{}, "", nil, nil
 	m.quietSince, m.hasNoLenientRule = time.Time{}, false
 }
 
 // Warnings returns the findings of the last Tend. Only Tend's goroutine may call it.
-func (m *Manager) Warnings() []string { return m.warnings }
+func (m *Manager) Warnings() []string { return slices.Concat(m.warnings, m.edited) }

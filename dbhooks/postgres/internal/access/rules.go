@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -37,6 +38,32 @@ func WithoutNotice(rules []byte) []byte { return bytes.TrimPrefix(rules, []byte(
 // no line can lock them out.
 func (m *Manager) render(lines string) []byte {
 	return []byte(rulesHead + memberRulesHead + m.memberRules() + "\n" + m.admitPoolers(lines+"\n"))
+}
+
+// SplitRules returns the rules of a pg_hba.conf, each on one line.
+func SplitRules(text string) (rules []string) {
+	for line := range strings.Lines(strings.NewReplacer("\\\r\n", "", "\\\n", "").Replace(text)) {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		if !strings.Contains(line, `"`) { // otherwise the spaces may matter
+			line = strings.Join(strings.Fields(line), " ")
+		}
+		rules = append(rules, line)
+	}
+	return rules
+}
+
+// EditedWarning begins the warning about a pg_hba.conf that no longer has the desired rules.
+const EditedWarning = "the rules of database.access have been edited by hand"
+
+// findEdit returns a warning if the file at path has other rules than those of the desired state.
+func (m *Manager) findEdit(path string) []string {
+	text, err := os.ReadFile(path)
+	if lines := m.data.AccessLines(); err != nil || lines == "" || slices.Equal(SplitRules(string(text)), SplitRules(string(m.render(lines)))) {
+		return nil // Tend reports a file that it cannot read
+	}
+	return []string{EditedWarning + " in " + path + "; undo the edit and reload, or make it in the desired state"}
 }
 
 // writeRules writes the pg_hba.conf rules of the desired state to path, or restores the host's own

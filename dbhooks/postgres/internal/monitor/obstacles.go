@@ -20,10 +20,18 @@ const connectionsExhausted = `((select count(*) from pg_stat_get_activity(null) 
 	>= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
 		- coalesce(current_setting('reserved_connections', true)::int, 0))`
 
+const setsReadOnly = `setting ~* '^default_transaction_read_only=(on|t|y|1)'`
+
+// ownersReadOnly is an SQL condition: in every database but postgres, the owner is read-only by
+// default. Applications may still write as other roles, or to postgres.
+const ownersReadOnly = `coalesce((select bool_and(exists (select from pg_db_role_setting, unnest(setconfig) setting
+		where setdatabase in (d.oid, 0) and setrole in (datdba, 0) and ` + setsReadOnly + `))
+	from pg_database d where datallowconn and not datistemplate and datname <> 'postgres'), false)`
+
 // allDatabasesReadOnly is an SQL condition: ALTER DATABASE has made every database read-only by
 // default.
 const allDatabasesReadOnly = `coalesce((select bool_and(oid in (select setdatabase from pg_db_role_setting, unnest(setconfig) setting
-		where setrole = 0 and setting ~* '^default_transaction_read_only=(on|t|y|1)'))
+		where setrole = 0 and ` + setsReadOnly + `))
 	from pg_database where datallowconn and not datistemplate), false)`
 
 // lockoutQuery returns a lockoutCauses. It reads no catalog, because one of them may be locked.
@@ -49,6 +57,7 @@ const obstaclesQuery = `with awaited as (select pid, locktype, (to_json(l)->>'wa
 		where backend_type = 'client backend' and locktype not in ('advisory', 'virtualxid')),
 	databases as (select * from pg_database where datconnlimit <> -2)
 select json_build_object('readOnly', ` + session.ReadOnlyByDefault + ` or ` + allDatabasesReadOnly + `,
+	'ownersReadOnly', ` + ownersReadOnly + `,
 	'waiters', (select count(*) from stalled),
 	'firstWaiter', (select json_build_object('pid', pid, 'since', extract(epoch from waitstart)) from stalled
 		where waitstart < now() - interval '5s' order by waitstart limit 1),
@@ -69,9 +78,9 @@ select coalesce((select to_json(case when pid = 0 then 'a prepared transaction; 
 	from queue left join pg_stat_activity using (pid) where depth > 0 and pid is not null order by depth desc limit 1), 'null')`
 
 type obstacleCounts struct {
-	ReadOnly    bool
-	Waiters     int
-	FirstWaiter struct {
+	ReadOnly, OwnersReadOnly bool
+	Waiters                  int
+	FirstWaiter              struct {
 		PID   int
 		Since session.Instant
 	}
@@ -165,6 +174,9 @@ func (m *Monitor) FindObstacles(ctx context.Context, c *session.Client, in sessi
 		o.ReadOnly = "default_transaction_read_only is on"
 		warn(o.ReadOnly + " in the server's configuration or for every database, " +
 			"so clients must override it to write; reset it and reload unless that is intended")
+	} else if found.OwnersReadOnly && !found.ReadOnly {
+		warn("default_transaction_read_only is on for every database but postgres, or for its owner; " +
+			"unless that is intended, run ALTER DATABASE or ALTER ROLE … RESET default_transaction_read_only")
 	}
 	if why := warn(found.XID.describe("transaction")); found.XID.Age >= stopAge {
 		o.ReadOnly, o.AtLimit = why, true

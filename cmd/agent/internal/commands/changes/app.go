@@ -233,6 +233,9 @@ func (a *appCreator) create() error {
 func (a *appCreator) checkLogin(primary, password string, keepsPassword bool) error {
 	l := engine.Login{Role: a.name, Database: a.database(), Password: password, KeepsPassword: keepsPassword,
 		Networks: a.networks, RequiresTLS: clients.OffersTLS(a.before)}
+	if len(l.Networks) == 0 {
+		l.Networks = a.admittedNetworks()
+	}
 	if a.pooled {
 		l.PoolerPort = a.before.State.PoolerPolicy().Port
 	}
@@ -342,6 +345,16 @@ func (a *appCreator) hasRule(rules []string, rest string) bool {
 	return slices.ContainsFunc(rules, func(rule string) bool {
 		return strings.HasPrefix(rule, "host"+rest) || strings.HasPrefix(rule, "hostssl"+rest)
 	})
+}
+
+// admittedNetworks returns the addresses in the rules that the command has added earlier.
+func (a *appCreator) admittedNetworks() (networks []string) {
+	for _, rule := range a.before.State.Accepted.Document.Database.Access {
+		if f := strings.Fields(rule); len(f) == 5 && f[4] == "scram-sha-256" && a.hasRule([]string{rule}, "") {
+			networks = append(networks, f[3])
+		}
+	}
+	return networks
 }
 
 // needsDefaultRule reports whether to add a rule although the operator has named no network. The
