@@ -486,11 +486,12 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("after a kill: invocation %s, before %s, and systemd started it %s times by itself; want another, and 0", now, start, by)
 	}
 
-	// The guard kills the database at the deadline without the agent, even if the guard was itself
-	// killed after being armed. The guard needs only to run as the database's user; it is outside
-	// the database's user namespace.
+	// The guard kills a hung database at the deadline without the agent, even if the guard was
+	// itself killed after being armed. The guard needs only to run as the database's user; it is
+	// outside the database's user namespace.
 	must(t, "systemctl", "stop", "ferryman")
 	must(t, "systemctl", "start", unit)
+	must(t, "kill", "-STOP", property(t, unit, "MainPID"))
 	st := askGuard(t, `{"op":"check"}`)
 	askGuard(t, fmt.Sprintf(`{"op":"arm","epoch":%d,"deadline":%d}`, st.Epoch+1, guard.Boottime()+3*time.Second))
 	pid = property(t, "ferryman-guard", "MainPID")
