@@ -26,6 +26,8 @@ type outageTracker struct {
 	last model.Writes
 	// sawWrites reports that this leader saw writes work, and so saw any later outage begin.
 	sawWrites bool
+	// noQuorum reports that the current outage began long before there was a leader.
+	noQuorum bool
 	// forming reports that the cluster has not had its first writes, so that it has no downtime.
 	forming bool
 	// periods are the current outage and the finished ones that are not committed yet. They are
@@ -54,10 +56,11 @@ func (o *outageTracker) observe(s model.State, v model.View, now time.Time) mode
 	// A switchover's steps have more exact times.
 	if w.Status == model.WritesUnavailable && w.OrEarlier && !o.sawWrites && !o.forming && s.Switchover == nil {
 		if at := writesLastSeen(s, v); !at.IsZero() && at.Before(w.Since) {
-			if w.Since, w.OrEarlier = at, false; v.Since.Sub(at) > longestElection {
-				w.Reason = "the agents had no quorum, as when hosts are down; afterwards, " + w.Reason
-			}
+			w.Since, w.OrEarlier, o.noQuorum = at, false, v.Since.Sub(at) > longestElection
 		}
+	}
+	if o.noQuorum = o.noQuorum && w.Status == model.WritesUnavailable; o.noQuorum {
+		w.Reason = "the agents had no quorum, as when hosts are down; afterwards, " + w.Reason
 	}
 	o.last = w
 	return w

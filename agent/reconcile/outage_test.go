@@ -79,6 +79,7 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 			} else if c == 'x' {
 				v.Lease.Quiet = 1
 			}
+			leader.observe(s, v, now) // for the report
 			cmd := state.Command{At: now, Writes: leader.change(s, v, now)}
 			cmd.Outages = leader.finished(s, now)
 			var err error
