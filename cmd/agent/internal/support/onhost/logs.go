@@ -25,7 +25,7 @@ type LogQuery struct {
 
 // ReadLogs returns the end of the logs as a bundle would have them. Several get a heading each.
 func ReadLogs(ctx context.Context, cfg config.Config, q LogQuery) (out []byte, _ error) {
-	// Redaction is slow, so it gets only the lines from which a secret could extend into the result.
+	// Redaction is slow, so it gets only the lines from which a secret could reach the result.
 	const longestSecret = 200
 	b := &BundleWriter{secrets: secretsOf(cfg), lines: q.Lines + longestSecret}
 	switch {
