@@ -8,6 +8,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -158,12 +159,17 @@ func TestRealRollbackOfManagementParameter(t *testing.T) {
 func (c *realCluster) newCA() string {
 	ca, err := dbca.Create(c.dir, "test", time.Now(), x509.ExtKeyUsageClientAuth)
 	must(c.t, err)
-	key, err := ca.ReadKey(c.dir)
+	c.shareKey(string(ca))
+	return string(ca)
+}
+
+// shareKey gives every host the key of a CA.
+func (c *realCluster) shareKey(ca string) {
+	key, err := dbca.Authority(ca).ReadKey(c.dir)
 	must(c.t, err)
 	for _, n := range c.nodes {
-		must(c.t, ca.SaveKey(n.cfg.Dir, key))
+		must(c.t, dbca.Authority(ca).SaveKey(n.cfg.Dir, key))
 	}
-	return string(ca)
 }
 
 func TestRealManagedTLS(t *testing.T) {
@@ -191,10 +197,27 @@ func TestRealManagedTLS(t *testing.T) {
 	if !errors.Is(err, mgm.ErrTLSRequired) {
 		t.Errorf("got %v", err)
 	}
-	for _, r := range c.table(1, "transporters") {
-		if r.Number("connection_status") == 0 && r.Number("encrypted") != 1 {
-			t.Errorf("not encrypted: %v", r)
+	checkEncrypted := func() {
+		for _, r := range c.table(1, "transporters") {
+			if r.Number("connection_status") == 0 && r.Number("encrypted") != 1 {
+				t.Errorf("not encrypted: %v", r)
+			}
 		}
+	}
+	checkEncrypted()
+
+	for _, lost := range []int{2, 1} {
+		c.step(fmt.Sprintf("data node %d moves to a new address, and its peer can still restart", lost))
+		c.kill(lost)
+		c.place(model.StageActive, lost)
+		c.shareKey(old)
+		c.shareKey(next)
+		c.succeed(49, model.OpConfigure, model.Args{})
+		c.restart(sqlID)
+		c.start(lost)
+		c.restart(3 - lost)
+		c.write(5)
+		checkEncrypted()
 	}
 
 	c.step("the nodes change to another CA one at a time")

@@ -40,6 +40,10 @@ const (
 	toolSlots = 8
 	// lastToolID is the highest node ID that NDB allows, which no role uses.
 	lastToolID = 255
+	// noDataNode is a valid NodeIdServer that is beyond the IDs of data nodes.
+	noDataNode = "63"
+	// closedPort is a value for Proxy, the port to which the node NodeId2 connects.
+	closedPort = "1"
 )
 
 func kindOf(role string) configini.Kind {
@@ -107,7 +111,7 @@ func (s *Generator) Generate(t *model.Topology, parameters map[string]string) (*
 	// RonDB's running nodes learn a new host, but keep the port and the direction of each
 	// connection.
 	if !s.Product.RonDB {
-		config.Other = append(config.Other, connectionSections(t, config.Other)...)
+		config.Other = append(config.Other, connectionSections(t, config.Other, option.RequiresTLS(t, parameters, product.RoleData))...)
 	} else if adopted != nil {
 		keepAdoptedPorts(config, adopted)
 	}
@@ -143,20 +147,30 @@ func addSpareSlots(config *configini.Config, t *model.Topology) {
 // older one. After a host is replaced, the group's surviving node still has the old address and
 // cannot restart to learn the new one, but it accepts connections from any address. This needs
 // equal ports on both nodes, because NDB uses the port of the node that is the server by default.
-func connectionSections(t *model.Topology, existing []configini.Section) (sections []configini.Section) {
+//
+// NDB does not mark the connection of a [tcp] section as requiring TLS. Its server would then bind
+// its port twice, with and without TLS, and fail to start. With TLS, therefore, the default
+// direction gets no section. In the other one neither node is the server, and the older one's
+// attempts go to a closed port, as they went to the lost host.
+func connectionSections(t *model.Topology, existing []configini.Section, tls bool) (sections []configini.Section) {
 	data := t.OfRole(product.RoleData)
 	for i, a := range data {
 		for _, b := range data[i+1:] {
 			if a.Since == b.Since || cluster.PortOf(a.Address) != cluster.PortOf(b.Address) || hasConnection(existing, a.ID, b.ID) {
 				continue
 			}
-			server := a.ID
-			if b.Since < a.Since {
-				server = b.ID
+			params := configini.Params{"NodeId1": strconv.Itoa(a.ID), "NodeId2": strconv.Itoa(b.ID)}
+			switch isDefault := a.Since < b.Since; {
+			case tls && isDefault:
+				continue
+			case tls:
+				params["NodeIdServer"], params["Proxy"] = noDataNode, closedPort
+			case isDefault:
+				params["NodeIdServer"] = params["NodeId1"]
+			default:
+				params["NodeIdServer"] = params["NodeId2"]
 			}
-			sections = append(sections, configini.Section{Name: "tcp", Params: configini.Params{
-				"NodeId1": strconv.Itoa(a.ID), "NodeId2": strconv.Itoa(b.ID), "NodeIdServer": strconv.Itoa(server),
-			}})
+			sections = append(sections, configini.Section{Name: "tcp", Params: params})
 		}
 	}
 	return sections
