@@ -229,6 +229,8 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 func (s postgresCluster) awaitSlotCopies(t *testing.T, slot string) {
 	t.Helper()
 	s.await(t, "all nodes have the slot "+slot, func(r model.Report) error {
+		// Without a consumer, the slot may still need WAL from before the replicas' base backups.
+		s.sql(harness.PrimaryHost(r), "checkpoint; select pg_replication_slot_advance('"+slot+"', pg_current_wal_lsn())")
 		for _, host := range labHosts {
 			if in := instanceOn(r, host); !in.Slots.Find(slot).Usable || !in.Writable && !in.Streaming {
 				return fmt.Errorf("%s has the slots %+v: %s %q", host, in.Slots, in.Reason, in.Warnings)
