@@ -56,6 +56,9 @@ func (o *outageTracker) observe(s model.State, v model.View, now time.Time) mode
 	// A switchover's steps have more exact times.
 	if w.Status == model.WritesUnavailable && w.OrEarlier && !o.sawWrites && !o.forming && s.Switchover == nil {
 		if at := writesLastSeen(s, v); !at.IsZero() && at.Before(w.Since) {
+			if at.Before(s.Primary.Since) { // until then, another primary was serving or known to be down
+				at = s.Primary.Since
+			}
 			w.Since, w.OrEarlier, o.noQuorum = at, false, v.Since.Sub(at) > longestElection
 		}
 	}

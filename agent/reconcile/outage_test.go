@@ -51,6 +51,7 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 		name, seen       string // w: writable, d: down, ?: unreachable, x: unreachable with an expired lease
 		primary, replica time.Time
 		recorded         *model.Writes
+		promoted         int // seconds after the bootstrap
 		want             string
 	}{
 		{name: "only the agents were away", seen: "ww", replica: at(1)},
@@ -60,6 +61,7 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 		{name: "all hosts were down", seen: "dddw", primary: at(2), replica: at(1), want: "unavailable 2-33"},
 		{name: "the primary does not return", seen: "???xw", replica: at(1), want: "unavailable 1-34"},
 		{name: "the primary returns late", seen: "xxxdw", primary: at(2), want: "unavailable 2-34"},
+		{name: "the primary saw writes only before its promotion", seen: "ddw", primary: at(1), promoted: 89, want: "unavailable 29-32"},
 		{name: "no node knows the beginning", seen: "ddw", want: "unavailable 30-32 or earlier"},
 		{name: "an earlier leader saw the beginning", seen: "ww", want: "unavailable 5-30",
 			recorded: &model.Writes{Status: model.WritesUnavailable, Since: at(5)}},
@@ -68,7 +70,7 @@ func TestLeaderRecordsFinishedOutages(t *testing.T) {
 	} {
 		s := model.State{Cluster: "c", Format: state.Format, Outage: tt.recorded,
 			Members:  map[model.NodeID]model.Member{"n1": {}, "n2": {}},
-			Primary:  model.Primary{Node: "n1", Epoch: 1, Since: at(-60), Lease: &model.Lease{Enforced: true, Longest: 1}},
+			Primary:  model.Primary{Node: "n1", Epoch: 1 + uint64(min(tt.promoted, 1)), Since: at(tt.promoted - 60), Lease: &model.Lease{Enforced: true, Longest: 1}},
 			Complete: map[model.Part]model.Goal{model.PartDatabase: {}}}
 		var leader outageTracker
 		for i, c := range tt.seen {
