@@ -344,6 +344,9 @@ func gapsSince(before, after model.Report) (names []string) {
 	for _, e := range after.State.Events {
 		if e.Code == model.EventSlotGap && e.Seq > before.State.LastEvent {
 			names = append(names, strings.Fields(strings.TrimPrefix(e.Text, "logical replication slot "))[0])
+			if _, others, merged := strings.Cut(e.Text, " more: "); merged {
+				names = append(names, strings.Split(others, ", ")...)
+			}
 		}
 	}
 	slices.Sort(names)
