@@ -141,7 +141,7 @@ func TestReturningMajorityAsksBeforeItEnablesWrites(t *testing.T) {
 // The operator recovered a node although the others still had a quorum. Neither cluster is stopped,
 // and both report the duplicate.
 func TestDuplicateClustersAreReported(t *testing.T) {
-	inLab(t, 41, three, func(t *testing.T, l *lab) {
+	inLab(t, 41, five, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		left := l.others(leader)[0]
 		if l.id(before, left.name) == before.State.Primary.Node {
@@ -157,7 +157,8 @@ func TestDuplicateClustersAreReported(t *testing.T) {
 		left.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + leader.name)
 		leader.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + left.name)
 
-		// A member that looks for its peers after a restart is not rejected either.
+		// A member that looks for its peers after a restart is not rejected either, as long as they
+		// keep their quorum. Otherwise they look like a majority that returns after a recovery.
 		for _, h := range l.others(leader) {
 			if h == left {
 				continue
