@@ -136,8 +136,8 @@ func (d *DirCheck) ShowFiles(ctx context.Context, v local.Snapshot, home string)
 	ctx, cancel := context.WithTimeout(ctx, ndbinfo.SelectTimeout)
 	defer cancel()
 	program, err := d.Programs.Tool(home, "ndb_show_tables")
-	if err == nil {
-		err = d.WriteOptions(nil)
+	if err == nil { // a spare gets its first certificate here
+		err = cmp.Or(d.Certs.Require(v), d.WriteOptions(nil))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the cluster's Disk Data files: %w", err)

@@ -23,7 +23,7 @@ import (
 // restartBefore is how long before the expiry of its loaded certificate a node is restarted.
 const restartBefore = 365 * 24 * time.Hour
 
-// RenewCertificate is the part of Tend that all roles have, also spare and stopped services.
+// RenewCertificate is the part of Tend that all roles have.
 func (s *Service) RenewCertificate() error {
 	info, err := dbhooks.ReadClusterInfo(s.Cfg.Dir)
 	return cmp.Or(err, s.Certs.renew(Snapshot{Topology: info.Topology, CA: info.TLS}))
@@ -70,8 +70,8 @@ func (s *Certificates) renewed(v Snapshot, life time.Duration) ([]byte, error) {
 	return order.Renew(current, s.Cfg.Dir, time.Now())
 }
 
-// require renews the certificate, and fails if the node needs one and has none at all.
-func (s *Certificates) require(v Snapshot) error {
+// Require renews the certificate, and fails if the node needs one and has none at all.
+func (s *Certificates) Require(v Snapshot) error {
 	if err := s.renew(v); err != nil && !s.HasCertificate() {
 		return Blocked(fmt.Sprintf("the %s node is waiting for its certificate: %v", s.Role, err))
 	}

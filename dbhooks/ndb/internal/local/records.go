@@ -117,7 +117,7 @@ func (s *Service) whyStale(v Snapshot) string {
 // Store saves the arguments of a configure operation. A running process that Ferryman did not start
 // is adopted with them.
 func (s *Service) Store(ctx context.Context, v *Snapshot, next Settings) error {
-	if err := s.Certs.require(*v); err != nil {
+	if err := s.Certs.Require(*v); err != nil {
 		return err
 	}
 	if err := s.WriteRecord(workdir.SettingsFile, next); err != nil {

@@ -128,7 +128,7 @@ func (s *Service) StartSnapshot() (Snapshot, error) {
 	if err == nil && !v.Running() && (!v.Self.Runs() || !workdir.Exists(s.Path(workdir.SettingsFile))) {
 		err = fmt.Errorf("%w: the service is being added or removed", engine.ErrSpare)
 	} else if err == nil && !v.Running() {
-		err = s.Certs.require(v)
+		err = s.Certs.Require(v)
 	}
 	return v, err
 }
