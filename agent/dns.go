@@ -30,14 +30,10 @@ func (n *node) dnsProblem() string {
 }
 
 // reportWhetherDatabasesStay lets the leader tell a stop of the agent from a shutdown of its host.
-// Only the latter is worth a switchover that clients cannot follow, and stops the pooler.
+// Only the latter is worth a switchover with costs, keeps the lease, and stops the pooler.
 func (n *node) reportWhetherDatabasesStay() {
-	named := len(n.group.State().DNSPolicy().Names()) > 0
-	if !named && n.pooler.Status() == nil {
-		return
-	}
 	if stays, known := n.hostStaysUp(); known {
-		if n.databasesStay.Store(stays && named); !stays {
+		if n.databasesStay.Store(stays); !stays {
 			n.pooler.AnnounceShutdown()
 		}
 		n.board.Refresh()

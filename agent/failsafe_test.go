@@ -76,7 +76,11 @@ func TestFailsafeKeepsPrimaryWhileReplicaAgentsAreStopped(t *testing.T) {
 					if got := agent.QuorumWarning(r.State, r.View, l.id(r, h.name)); (got != "") != (i == 1) {
 						t.Errorf("warning before stop %d: %q", i+1, got)
 					}
-					_ = h.stop()
+					if i == 0 {
+						_ = h.stop()
+					} else {
+						h.crash() // an announced stop would suspend the lease
+					}
 				}
 				l.requireWriters(time.Minute, primary)
 				b, _ := primary.backend()

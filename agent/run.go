@@ -101,8 +101,8 @@ func (n *node) run(ctx context.Context) error {
 	phases := lifecycle.Shutdown{
 		Group: &n.group, Name: n.self.Name, BootID: n.bootID, Request: n.requestAtLeader, Log: n.log,
 		Services: func() []model.ServiceStatus { return n.runner.Status().Services },
-		Lease:    n.lease.Holder.Status,
-		Lead:     func() func() { return startAll(n.lead) },
+		Lease:    n.lease.Holder.Status, Dismissed: n.lease.Holder.Dismissed, Report: controlAPI{n}.Report,
+		Lead: func() func() { return startAll(n.lead) },
 	}
 	if reason.leave { // needs a leader, which may be this node
 		reason.err = phases.Leave(reason.message, n.awaitExit)
@@ -118,9 +118,12 @@ func (n *node) run(ctx context.Context) error {
 	if reason.orderly() {
 		var absence *lifecycle.Absence
 		if reason.stop && !reason.leave {
+			if n.controller != nil {
+				n.controller.AgentIsStopping()
+			}
 			n.reportWhetherDatabasesStay()
 			length := cmp.Or(reason.absence, n.cfg.Maintenance.Std())
-			absence = &lifecycle.Absence{Reason: reason.message, Length: length}
+			absence = &lifecycle.Absence{Reason: reason.message, Length: length, DatabasesStay: n.databasesStay.Load()}
 		}
 		phases.HandOver(absence)
 	}

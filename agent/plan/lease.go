@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +20,7 @@ const candidateGrace = 5 * time.Second
 
 // manageLease keeps the committed lease in line with the desired state. Manual failover has no
 // lease. For automatic failover a lease is first offered, and is enforced once the primary holds it
-// with its guard armed.
+// with its guard armed. It is suspended while stopped agents could not renew it.
 func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	lease, voters := c.State.Primary.Lease, c.View.Voters()
 	if c.State.Accepted == nil {
@@ -33,6 +34,10 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case lease == nil && voters < 3:
 		p.add(wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
 			"quorum when one node fails", facts.Count(voters, "voter")).With(addVoter))
+	case lease == nil && n.Member.Want == model.WantMaintenance:
+		p.wait("lease", n.ID(), "automatic failover is suspended until the agent of the primary %s is back", n.Name())
+	case lease == nil && c.View.StopsEndQuorum(&c.State, func(v model.NodeView) bool { return v.Reachable }):
+		p.wait("lease", n.ID(), "automatic failover is suspended until a majority of the agents is back")
 	case lease == nil:
 		offer := model.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
 		p.transition(model.Transition{Kind: model.TransitionLease, Node: n.ID(), Lease: &offer})
@@ -50,8 +55,8 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	commitSyncCount(c, p, n) // a restarted primary relies on it in manual mode too
 }
 
-// updateLease enforces the lease of the primary n as soon as that is safe, and extends it while n's
-// agent is away on purpose.
+// updateLease enforces the lease of the primary n as soon as that is safe, and extends or suspends
+// it while agents are away on purpose.
 func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Lease) {
 	next := current
 	if !current.Enforced {
@@ -59,9 +64,26 @@ func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Le
 		p.add(pending)
 		next.Enforced = pending == nil
 	}
-	switch {
-	case n.Member.Want == model.WantMaintenance && n.Member.Maintenance != nil:
-		coverMaintenance(c, p, n, &next)
+	switch suspend, stop := c.View.StopsOutlastLease(&c.State), n.Member.Maintenance; {
+	case n.Member.Want == model.WantMaintenance && stop != nil:
+		if !n.View.Reachable || n.View.Status.BootID != stop.BootID {
+			p.add(awaitExtendedLease(c, n, next)) // the agent has stopped already
+			break
+		}
+		begin, pending, keepsRole := switchOverForStop(c, n)
+		switch p.add(pending); {
+		case begin != nil:
+			p.transition(*begin)
+		case keepsRole == "":
+		case suspend:
+			suspendLease(p, n, "the agent on "+n.Name()+" is stopping and no replica can take over ("+keepsRole+")")
+			return
+		default:
+			coverMaintenance(c, p, n, keepsRole, &next)
+		}
+	case suspend && c.State.Switchover == nil:
+		suspendLease(p, n, "too many agents are stopping for a Raft quorum")
+		return
 	case c.Updates()[n.ID()].Part == model.PartAgents:
 		next.Length = max(c.LeaseTTL(), model.RestartLease)
 	default:
@@ -109,35 +131,40 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) 
 	return nil
 }
 
-// coverMaintenance handles a primary n whose agent has announced that it will stop. It switches
-// over if it can, and otherwise extends lease to the end of the maintenance.
-func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *model.Lease) {
-	maintenance := n.Member.Maintenance
-	if !n.View.Reachable || n.View.Status.BootID != maintenance.BootID {
-		p.add(awaitExtendedLease(c, n, *lease)) // the agent has stopped already
-		return
-	}
-	remaining := model.Duration(maintenance.Until.Sub(c.Now)).Round(time.Second)
-	if c.State.Frozen != nil { // a freeze allows no switchover
-		lease.Length = max(lease.Length, remaining)
-		return
-	}
-	if c.State.Switchover != nil {
-		return
+// suspendLease removes the lease of the primary n until the stopping agents are back.
+func suspendLease(p *proposal, n upgrade.Node, why string) {
+	p.wait("lease", n.ID(), "automatic failover is being suspended because %s", why)
+	p.transition(model.Transition{Kind: model.TransitionLease, Reason: why})
+}
+
+// switchOverForStop returns the switchover from the primary n, whose agent has announced that it
+// will stop, or a wait for a candidate, or why n keeps its role. All are empty during a switchover.
+func switchOverForStop(c *facts.Cluster, n upgrade.Node) (begin *model.Transition, pending *model.Wait, keepsRole string) {
+	switch {
+	case c.State.Frozen != nil:
+		return nil, nil, "the cluster is frozen"
+	case c.State.Switchover != nil:
+		return nil, nil, ""
+	case keepsRoleInTurn(c):
+		return nil, nil, "it keeps the primary role during its host's turn"
 	}
 	to, why, ok := candidates.BestLossless(c, c.PrimaryService().Selected)
-	name, activity := almostReadyCandidate(c)
-	if keepsRoleInTurn(c) {
-		ok, name, why = false, "", "it keeps the primary role during its host's turn"
-	}
-	switch {
+	switch name, activity := almostReadyCandidate(c); {
 	case ok && c.LeaseEnforced():
-		p.transition(model.Transition{Kind: model.TransitionBeginSwitchover, Node: to.ID(),
-			By: "the agent on " + n.Name() + " is stopping"})
-	case name != "" && c.Now.Sub(maintenance.Began) < candidateGrace:
-		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
-			"switch over to %s, which %s", n.Name(), name, activity)
-	case lease.Length < remaining:
+		return &model.Transition{Kind: model.TransitionBeginSwitchover, Node: to.ID(),
+			By: "the agent on " + n.Name() + " is stopping"}, nil, ""
+	case name != "" && c.Now.Sub(n.Member.Maintenance.Began) < candidateGrace:
+		return nil, wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
+			"switch over to %s, which %s", n.Name(), name, activity), ""
+	}
+	return nil, nil, cmp.Or(why, "automatic failover is not active yet")
+}
+
+// coverMaintenance extends lease to the end of the maintenance of the primary n, which keeps its
+// role for the given reason. A host that never returns is then still failed over.
+func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, why string, lease *model.Lease) {
+	remaining := model.Duration(n.Member.Maintenance.Until.Sub(c.Now)).Round(time.Second)
+	if lease.Length < remaining {
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and no replica can take over "+
 			"(%s); the primary's lease is extended to %s", n.Name(), why, remaining)
 		lease.Length = remaining

@@ -128,6 +128,54 @@ func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 			{"a lease that is not enforced yet is also extended for maintenance", stops(15*time.Minute).lease(5*second, 5*second, false), "lease n1 15m0s of 15m0s enforced", "maintenance"},
 		})
 	})
+	t.Run("suspension", func(t *testing.T) {
+		t.Parallel()
+		current := func(x *sit) *sit { x.s.Format = model.FormatSafeDefaults; return x }
+		stopping := func(x *sit, names ...string) *sit {
+			for _, name := range names {
+				x.member(name, maintenance(15*time.Minute))
+			}
+			return current(x)
+		}
+		hostStays := func(x *sit) *sit {
+			return x.view("n1", func(v *model.NodeView) { v.Status.DatabasesStay = true })
+		}
+		alone := func(x *sit) *sit { return x.instance("n2", stopReplicating).instance("n3", stopReplicating) }
+		unpolled := func(x *sit) *sit { return x.view("n3", func(v *model.NodeView) { *v = model.NodeView{} }) }
+		format6 := func(x *sit) *sit { x.s.Format = model.FormatSafeDefaults - 1; return x }
+		for _, tt := range []struct {
+			name string
+			x    *sit
+			want string
+		}{
+			{"one of three agents stops", stopping(watched(3), "n2"), "kept"},
+			{"two of three agents stop", stopping(watched(3), "n2", "n3"), "removed"},
+			{"two of five agents stop", stopping(watched(5), "n2", "n3"), "kept"},
+			{"an agent stops while another is down", stopping(watched(3), "n2").silent("n3", time.Second), "removed"},
+			{"a new leader has not polled the other agent", unpolled(stopping(watched(3), "n2")), "kept"},
+			{"the primary is unreachable", stopping(watched(3), "n2").silent("n1", time.Second), "kept"},
+			{"an older agent may not wait for it", format6(stopping(watched(3), "n2", "n3")), "kept"},
+			{"the primary's agent stops without a candidate", hostStays(alone(stopping(watched(3), "n1"))), "removed"},
+			{"the primary's agent stops with a candidate", hostStays(stopping(watched(3), "n1")), "kept"},
+			{"the primary's host stops without a candidate", alone(stopping(watched(3), "n1")), "changed"},
+			{"the agents are still stopping", stopping(automatic(3), "n2", "n3"), "kept"},
+			{"a new leader does not know of a quorum", unpolled(stopping(automatic(3), "n2")), "kept"},
+			{"the primary's agent is still stopping", stopping(automatic(3), "n1"), "kept"},
+			{"a majority is back", stopping(automatic(3), "n3"), "changed"},
+		} {
+			got := "kept"
+			for _, change := range plan.Next(tt.x.s, tt.x.v, t0).Transitions {
+				if change.Kind == model.TransitionLease && change.Lease == nil {
+					got = "removed"
+				} else if change.Kind == model.TransitionLease {
+					got = "changed"
+				}
+			}
+			if got != tt.want {
+				t.Errorf("%s: the lease is %s, want it %s", tt.name, got, tt.want)
+			}
+		}
+	})
 	t.Run("Raft leadership", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{

@@ -32,7 +32,7 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			n.Name(), c.UnreachableFor(n).Round(time.Second), outlook), remedies))
 	case !n.View.Reachable && c.AutomaticFailover() && c.View.Voters() >= 3: // as after a shutdown
 		p.add(adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s is unreachable, and automatic failover is "+
-			"not active until it has accepted writes", n.Name())))
+			"not active until its agent is back and it accepts writes", n.Name())))
 	case !n.View.Reachable:
 		p.add(adviseOnLostPrimary(c, wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual", n.Name())))
 	case facts.MayBeServing(in) && c.State.Primary.History != "":

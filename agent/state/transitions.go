@@ -51,7 +51,7 @@ func applyTransition(tx *txn.Tx, t model.Transition) error {
 	case model.TransitionSlots:
 		return primary.RecordSlots(tx, t)
 	case model.TransitionLease:
-		return primary.SetLease(tx, t.Lease)
+		return primary.SetLease(tx, t.Lease, t.Reason)
 	case model.TransitionPrimary:
 		return primary.Commit(tx, t)
 	case model.TransitionWant:

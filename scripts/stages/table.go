@@ -310,6 +310,8 @@ var table = []stage{
 		tests: "OutputPluginSurvivesUpgrade"},
 	{name: "PostgreSQL turns on hosts", covers: postgresCode + turnCode, suite: postgresSites, tests: "PostgreSQLHostsTakeTurns",
 		needs: "disks"},
+	{name: "PostgreSQL without agents on hosts", covers: failoverCode + "lifecycle", suite: postgresHosts,
+		tests: "StoppedAgentsLeavePostgreSQLServing"},
 	{name: "PostgreSQL planned actions on hosts", covers: turnCode + "disruption", suite: postgresHosts,
 		tests: "PostgreSQLPlannedActionsDoNoHarm"},
 	{name: "PostgreSQL from Debian 12 to 13", covers: turnCode + "[cC]ollation", suite: upgradableHosts,

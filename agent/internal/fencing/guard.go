@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman/agent/config"
@@ -52,6 +53,8 @@ type GuardController struct {
 	units        GuardUnits
 	databaseUnit string
 	inUnit       bool // the guard runs in its own unit, not as the agent's child
+
+	agentStopping atomic.Bool
 
 	mu     sync.Mutex
 	client *guard.Client
@@ -318,11 +321,15 @@ func (c *GuardController) Dismiss(ctx context.Context) error {
 	if err == nil {
 		_, err = client.Release(ctx)
 	}
-	if err == nil && !c.servesClients() {
+	if err == nil && !c.servesClients() && !c.agentStopping.Load() {
 		err = c.stop(ctx, client)
 	}
 	return err
 }
+
+// AgentIsStopping makes Dismiss leave the guard running. systemd would queue the guard's stop
+// behind that of the agent, which waits for Dismiss.
+func (c *GuardController) AgentIsStopping() { c.agentStopping.Store(true) }
 
 // Quit stops the guard even if it serves client endpoints.
 func (c *GuardController) Quit(ctx context.Context) error {

@@ -35,6 +35,10 @@ type Shutdown struct {
 	Request  func(context.Context, model.Request) error
 	Services func() []model.ServiceStatus
 	Lease    func() *model.LeaseStatus
+	// Dismissed reports whether the guard knows that no lease is required.
+	Dismissed func() bool
+	// Report fetches the leader's report.
+	Report func(context.Context) (model.Report, error)
 	// Lead runs the leader's loop whenever this node is the leader, until stop is called.
 	Lead func() (stop func())
 	// LastView is this node's last view as the leader, if it was the leader.
@@ -97,6 +101,8 @@ func (q *Shutdown) StopGuard(quit func(context.Context) error) {
 type Absence struct {
 	Reason string
 	Length time.Duration
+	// DatabasesStay reports that the host is certainly not shutting down.
+	DatabasesStay bool
 }
 
 // HandOver announces the absence, if there is one, and transfers Raft leadership, so that the other
@@ -129,7 +135,7 @@ func (q *Shutdown) HandOver(absence *Absence) {
 		err = q.announce(announcing, *absence)
 	}
 	if err == nil {
-		q.awaitSwitchover(s.Primary.Epoch)
+		q.awaitRelief(s.Primary.Epoch, *absence)
 	} else {
 		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the agent's stop as a node failure",
 			"error", err)
@@ -146,33 +152,71 @@ func (q *Shutdown) announce(ctx context.Context, absence Absence) error {
 	})
 }
 
-// awaitSwitchover waits until the databases no longer need this agent. epoch is the one in which
-// the stop was announced.
-func (q *Shutdown) awaitSwitchover(epoch uint64) {
+// awaitRelief waits until the databases no longer need this agent. epoch is the one in which the
+// stop was announced.
+func (q *Shutdown) awaitRelief(epoch uint64, absence Absence) {
 	ExtendTimeout(q.Log, switchoverTimeout)
-	deadline := time.After(switchoverTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), switchoverTimeout)
+	defer cancel()
 	grace := time.Now().Add(quorumGrace)
 	for {
 		changed := q.Group.Store.Changed()
-		s := q.Group.State()
-		if !s.Primary.Lease.IsEnforced() {
-			return
+		s, pending := q.Group.State(), ""
+		if s.Primary.Lease.IsEnforced() {
+			if !covers(s, s.Primary.Lease.Length) {
+				grace = time.Now().Add(quorumGrace)
+			}
+			pending = q.whyNeeded(s, epoch, time.Now().Before(grace))
 		}
-		if !covers(s, s.Primary.Lease.Length) {
-			grace = time.Now().Add(quorumGrace)
+		if pending == "" && q.awaitsSuspension(ctx, s, absence) {
+			pending = "the primary has not given up its lease, and may be fenced when it expires; start this agent again"
 		}
-		pending := q.whyNeeded(s, epoch, time.Now().Before(grace))
 		if pending == "" {
 			return
 		}
 		select {
 		case <-changed:
 		case <-time.After(100 * time.Millisecond): // the held lease is not part of the state
-		case <-deadline:
+		case <-ctx.Done():
 			q.Log.Warn(pending, "waited", switchoverTimeout)
 			return
 		}
 	}
+}
+
+// awaitsSuspension reports whether the primary may still have to give up its lease because of this
+// stop. Only the leader knows which other agents are down.
+func (q *Shutdown) awaitsSuspension(ctx context.Context, s model.State, absence Absence) bool {
+	self, primary := q.Group.Self, s.Primary.Node
+	switch {
+	case s.Format < model.FormatSafeDefaults || primary == "" || s.FailoverMode() != model.FailoverAutomatic:
+		return false
+	case primary == self && s.Primary.Lease == nil:
+		return !q.Dismissed() && !s.Restore.Open()
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	r, err := q.Report(ctx)
+	if err != nil { // the leadership is moving, or the quorum is already lost
+		return s.Primary.Lease != nil && !isCovered(s)
+	}
+	v, holder := r.View, r.View.Nodes[primary]
+	switch {
+	case s.Primary.Lease == nil:
+		return holder.Reachable && holder.Status.Lease != nil
+	case r.State.Members[self].Want == model.WantActive: // the report is older than the announcement
+		return true
+	case primary == self && absence.DatabasesStay && !holder.Status.DatabasesStay:
+		return true
+	}
+	isPolled := func(n model.NodeView) bool { return n.Reachable || n.Unreachable() }
+	unpolled := slices.ContainsFunc(q.Group.Voters(), func(id model.NodeID) bool { return !isPolled(v.Nodes[id]) })
+	return v.StopsOutlastLease(&r.State) || unpolled && !isCovered(s) && QuorumWarning(r.State, v, self) != ""
+}
+
+// isCovered reports whether the primary's node is in maintenance, with a lease that outlasts it.
+func isCovered(s model.State) bool {
+	return s.Members[s.Primary.Node].Maintenance != nil && covers(s, s.Primary.Lease.Length)
 }
 
 // whyNeeded describes the harm of exiting now, or returns "" if the agent may exit.
@@ -274,8 +318,9 @@ func QuorumWarning(s model.State, v model.View, id model.NodeID) string {
 		return ""
 	}
 	const lost = "without this agent the cluster has no Raft quorum, so failover and repair are impossible"
+	endsQuorum := v.Raft[id] == model.Voter && left == v.Voters()/2 // so the lease can still be suspended
 	switch {
-	case s.Primary.Lease == nil:
+	case s.Primary.Lease == nil, endsQuorum && s.Format >= model.FormatSafeDefaults:
 		return lost
 	case s.Primary.Node == id:
 		return lost + "; the primary can be fenced when its lease expires; start another agent first"

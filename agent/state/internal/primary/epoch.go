@@ -32,8 +32,9 @@ func RecordHistory(tx *txn.Tx, t model.Transition) error {
 }
 
 // SetLease changes the primary's lease. The longest outstanding grant may be shortened only by a
-// leader that has waited for it to expire, or has seen the primary give it up.
-func SetLease(tx *txn.Tx, next *model.Lease) error {
+// leader that has waited for it to expire, or has seen the primary give it up. suspension says why
+// a lease is removed although failover is automatic.
+func SetLease(tx *txn.Tx, next *model.Lease, suspension string) error {
 	p, old := tx.State.Primary, tx.State.Primary.Lease
 	const unexpired = "cannot change the primary's lease yet: an earlier lease of %s may not have expired"
 	switch {
@@ -43,8 +44,12 @@ func SetLease(tx *txn.Tx, next *model.Lease) error {
 		return txn.Refuse("the primary has no lease")
 	case next == nil:
 		tx.State.Primary.Lease, tx.State.Primary.Granted = nil, old.Longest
+		change := "failover is now manual"
+		if suspension != "" {
+			change = "automatic failover is suspended because " + suspension
+		}
 		tx.Event("lease", model.EventLeaseRemoved, p.Node, 0, false,
-			"failover is now manual; primary %s no longer needs a lease", tx.Name(p.Node))
+			"%s; primary %s no longer needs a lease", change, tx.Name(p.Node))
 		return nil
 	case next.Length < model.MinLeaseTTL || next.Longest < next.Length:
 		return txn.Refuse("invalid lease for the primary: its duration (%s) must be between the minimum and "+

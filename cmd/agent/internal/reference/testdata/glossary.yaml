@@ -43,7 +43,7 @@ waits:
   idle: There is nothing to do.
   installing: A new node is not running its database yet.
   keys: A key rotation is waiting for a member.
-  lease: A failover is waiting for the old lease to expire, or the primary's lease is not enforced yet.
+  lease: A failover is waiting for the old lease to expire, or the primary's lease is suspended or not enforced yet.
   leave: A node cannot leave safely yet, or a rollout is waiting for it to leave.
   maintenance: A node is in maintenance.
   major-approval: A major upgrade is rehearsed. Read `ferryman rollout status`, then run `ferryman rollout continue` or `ferryman rollout abort`.

@@ -1,0 +1,96 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman/model"
+	"ferryman/test/internal/harness"
+)
+
+// TestStoppedAgentsLeavePostgreSQLServing stops agents in the ways that leave nobody to renew the
+// primary's lease.
+func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
+	s := newPostgresCluster(t)
+	s.logUnitsOnFailure(t)
+	s.bootstrapOlderVersion(t, "ferryman setup\n")
+	s.awaitHealthy(t)
+	rec := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
+
+	// stop stops the agents of each group together, and starts all again once writes have outlasted
+	// a lease. No guard may be left with a later deadline.
+	stop := func(t *testing.T, groups ...[]string) {
+		for _, hosts := range groups {
+			var stops sync.WaitGroup
+			for _, host := range hosts {
+				defer s.run(t, host, "systemctl start ferryman")
+				stops.Go(func() {
+					if out, err := s.try(host, "systemctl", "stop", "ferryman"); err != nil {
+						t.Errorf("%s: systemctl stop ferryman: %v: %s", host, err, out)
+					}
+				})
+			}
+			stops.Wait()
+		}
+		expiry := time.Now().Add(2 * model.DefaultLeaseTTL.Std())
+		harness.Slow.Until(t, "a client commits", func() error { return rec.WroteSince(expiry) })
+		for _, hosts := range groups {
+			for _, host := range hosts {
+				if state := s.run(t, host, "cat /run/ferryman/guard/state.json"); strings.Contains(state, `"armed":true`) {
+					t.Errorf("the guard on %s will fence the database: %s", host, state)
+				}
+			}
+		}
+	}
+	with := func(do func(t *testing.T, primary string, replicas []string)) func(*testing.T) {
+		return func(t *testing.T) {
+			r := s.awaitHealthy(t)
+			do(t, harness.PrimaryHost(r), harness.Replicas(r))
+			s.awaitHealthy(t)
+		}
+	}
+	s.runLoggingEvents(t,
+		scenario{"the primary's agent stops last", with(func(t *testing.T, primary string, replicas []string) {
+			stop(t, replicas[:1], replicas[1:], []string{primary})
+		})},
+		scenario{"the primary's agent stops first", with(func(t *testing.T, primary string, replicas []string) {
+			stop(t, []string{primary}, replicas[:1], replicas[1:])
+		})},
+		scenario{"all stop together", with(func(t *testing.T, _ string, _ []string) { stop(t, labHosts) })},
+		scenario{"the leader stops while a host is down", with(func(t *testing.T, _ string, replicas []string) {
+			r := s.currentReport(t)
+			leader := r.State.Members[r.View.Self].Name
+			down := without(replicas, leader)[0]
+			s.lab(t, "kill", down)
+			s.await(t, "the leader misses "+down, func(r model.Report) error {
+				if m, _ := r.State.Member(down); !r.View.Nodes[m.ID].Unreachable() {
+					return errors.New("it is reachable")
+				}
+				return nil
+			})
+			stop(t, []string{leader})
+			s.lab(t, "start", down)
+		})},
+		scenario{"a switchover would lose unlogged rows", with(func(t *testing.T, primary string, replicas []string) {
+			s.mustSQL(t, primary, "create unlogged table cache as select 1")
+			s.run(t, primary, "ferryman desired set database.parameters.work_mem=8MB --dry-run") // finds the table
+			s.awaitOutput(t, primary, "review", "rollout.primaryUpdate=switchover")
+			stop(t, []string{primary})
+			if rows := s.mustSQL(t, primary, "select count(*) from cache"); rows != "1" {
+				t.Errorf("the unlogged table has %s rows, want 1", rows)
+			}
+		})},
+		scenario{"failover is automatic again", with(func(t *testing.T, primary string, _ []string) {
+			before := s.currentReport(t)
+			s.lab(t, "kill", primary)
+			s.awaitNewPrimary(t, rec, before)
+			s.lab(t, "start", primary)
+		})},
+	)
+	rec.Verify(t, s.awaitHealthy(t), postgresReader{})
+}
