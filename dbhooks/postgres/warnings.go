@@ -97,11 +97,17 @@ func (e *Engine) publishWarnings() {
 
 const alteredWarning = "ALTER SYSTEM overrides the desired state for"
 
-// overridden returns the warnings about desired parameters and rules that are not in effect.
-func (e *Engine) overridden() []string {
-	return slices.DeleteFunc(slices.Clone(e.tendWarnings.Load()), func(w string) bool {
-		return !strings.HasPrefix(w, alteredWarning) && !strings.HasPrefix(w, access.EditedWarning)
-	})
+// overridden returns model.Instance.Overridden.
+func (e *Engine) overridden() map[string]string {
+	keys := map[string]string{}
+	for _, warning := range e.tendWarnings.Load() {
+		if strings.HasPrefix(warning, alteredWarning) {
+			keys[warning] = "database.parameters"
+		} else if strings.HasPrefix(warning, access.EditedWarning) {
+			keys[warning] = "database.access"
+		}
+	}
+	return keys
 }
 
 // findOverrides returns a warning for each kind of setting that overrides the desired state.

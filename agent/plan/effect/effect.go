@@ -53,9 +53,7 @@ func (g Gap) Delays(s model.State) bool {
 		return true
 	case g.Key == "nodes" && !g.Stuck && len(s.Past) > 0:
 		return true
-	case changed == nil && g.Stuck && len(s.Past) > 0: // format 6 does not say whether it is older
-		return false
-	case changed == nil: // the hosts of a new cluster join one by one
+	case changed == nil: // any key may be new, and the hosts of a new cluster join one by one
 		return g.Key != "nodes" && g.Key != "database.failover.mode"
 	}
 	return g.Concerns(changed)

@@ -157,8 +157,8 @@ func TestGaps(t *testing.T) {
 		"a rollout is open":     {func(f *fixture) { f.db.Parameters = parameters; f.rollout(model.PartOpen) }, "database.parameters", never},
 		"it was rolled back":    {func(f *fixture) { f.db.Access = []string{"rule"}; f.rollout(model.PartReverted) }, "database.access", now},
 		"a node lacks it":       {func(f *fixture) { f.db.Parameters = parameters; f.lose("n2"); f.lose("n3") }, "database.parameters n1", later},
-		"its rules were edited": {func(f *fixture) { f.in("n2").Overridden = []string{"database.access was edited"} }, "database.access n2", later},
-		"a server ignores it":   {func(f *fixture) { f.in("n2").Overridden = []string{"ALTER SYSTEM"} }, "database.parameters n2", later},
+		"its rules were edited": {func(f *fixture) { f.in("n2").Overridden = map[string]string{"edited": "database.access"} }, "database.access n2", later},
+		"a server ignores it":   {func(f *fixture) { f.in("n2").Overridden = map[string]string{"ALTER SYSTEM": "database.parameters"} }, "database.parameters n2", later},
 
 		"required":                     {change: func(f *fixture) { f.synchronous(required, 1, 1) }},
 		"commits are asynchronous":     {func(f *fixture) { f.synchronous(required, 0, 0) }, "database.durability n1", later},
@@ -203,7 +203,7 @@ func TestGaps(t *testing.T) {
 			f.in("n1").Streaming = true
 		}, "standby.sources n3", later},
 		"an override beside a failed rollout": {func(f *fixture) {
-			f.in("n2").Overridden = []string{"ALTER SYSTEM"}
+			f.in("n2").Overridden = map[string]string{"ALTER SYSTEM": "database.parameters"}
 			f.rollout(model.PartReverted)
 		}, "database.parameters n2", later},
 		"a change while stopped": {func(f *fixture) {

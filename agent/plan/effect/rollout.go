@@ -29,12 +29,9 @@ func (c *cluster) compareGoals() {
 	}
 	for _, m := range c.databases {
 		for _, svc := range c.serving(m) {
-			for _, warning := range svc.LastKnown().Overridden {
-				key := "database.parameters"
-				if strings.Contains(warning, "database.access") {
-					key = "database.access"
-				}
-				c.add(key, m.ID, settling, warning, "")
+			overridden := svc.LastKnown().Overridden
+			for _, warning := range slices.Sorted(maps.Keys(overridden)) {
+				c.add(overridden[warning], m.ID, settling, warning, "")
 			}
 		}
 	}

@@ -69,12 +69,15 @@ type overridden struct {
 // isRecent reports whether the result still applies. Nothing is compared during a pause.
 func (o overridden) isRecent() bool { return time.Since(o.at) < 2*compareEvery }
 
-// Overridden returns the warnings about parameters that are not in effect.
-func (w *Watcher) Overridden() []string {
+// Overridden returns model.Instance.Overridden.
+func (w *Watcher) Overridden() map[string]string {
+	keys := map[string]string{}
 	if last := w.overridden.Load(); last.isRecent() {
-		return last.warnings
+		for _, warning := range last.warnings {
+			keys[warning] = "database.parameters"
+		}
 	}
-	return nil
+	return keys
 }
 
 // Warnings notes the settings that INFO shows, and returns the warnings for Status.

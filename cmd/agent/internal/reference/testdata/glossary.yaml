@@ -249,7 +249,7 @@ status:
   crashed: When the server last began a crash recovery of its own, without having exited. A later time causes an event.
   lastError: Last fatal line in the log of a server that is down or cannot replicate.
   pid: Process ID of the server, if known.
-  overridden: Those of `warnings` that say that a parameter of the desired state is not in effect.
+  overridden: Maps each of `warnings` that says that a key of the desired state is not in effect to that key, such as `database.parameters`.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
   atLimit: "`readOnly` is due to a limit, not to a setting. The dashboard then shows it as critical."

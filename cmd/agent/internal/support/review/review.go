@@ -126,7 +126,7 @@ func (r *reviewer) reviewNode(name string, v model.NodeView) {
 			add("failover", "%s is promoted only by name: %s", why+"; use the same OS release on all hosts")
 		}
 		for _, warning := range svc.Instance.Warnings {
-			if !slices.Contains(svc.Instance.Overridden, warning) {
+			if svc.Instance.Overridden[warning] == "" {
 				add("health", "on %s: %s", warning)
 			}
 		}
