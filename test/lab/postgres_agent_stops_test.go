@@ -4,6 +4,7 @@ package lab
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -39,12 +40,12 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 		}
 		expiry := time.Now().Add(2 * model.DefaultLeaseTTL.Std())
 		harness.Slow.Until(t, "a client commits", func() error { return rec.WroteSince(expiry) })
-		for _, hosts := range groups {
-			for _, host := range hosts {
-				if state := s.run(t, host, "cat /run/ferryman/guard/state.json"); strings.Contains(state, `"armed":true`) {
-					t.Errorf("the guard on %s will fence the database: %s", host, state)
-				}
-			}
+		states := ""
+		for _, host := range slices.Concat(groups...) { // only a host that has had a lease has the file
+			states += s.run(t, host, `find /run/ferryman -path '*/guard/state.json' -exec cat {} +`)
+		}
+		if strings.Contains(states, `"armed":true`) {
+			t.Errorf("a guard will fence its database: %s", states)
 		}
 	}
 	with := func(do func(t *testing.T, primary string, replicas []string)) func(*testing.T) {
