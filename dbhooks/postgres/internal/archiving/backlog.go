@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"ferryman/dbhooks"
@@ -20,8 +20,13 @@ import (
 	"ferryman/model"
 )
 
-// archiverGrace is how long a former primary may go on archiving although commits wait for it.
-const archiverGrace = 3 * time.Second
+const (
+	// archiverGrace is how long a former primary may go on archiving although commits wait for it.
+	archiverGrace = 3 * time.Second
+	// standbyGrace is how long commits may wait for another standby that could confirm them. Every
+	// standby needs a moment to connect to a new primary.
+	standbyGrace = 10 * time.Second
+)
 
 // AbandonBacklog stops a former primary that is still archiving, if commits are blocked until it
 // returns as a standby. The new primary should archive the queued segments that it also has. This
@@ -39,23 +44,19 @@ func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) err
 		pgbackrest.ReadMarks(m.settings.ArchiveDir()).Has)
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
-	var inherited atomic.Pointer[[]string] // the new primary's WAL files
-	if !m.dialer.AnyMember(ctx, cluster, false, func(member *session.Source) bool {
-		in, err := member.QueryInfo(ctx)
-		if err != nil || in.Replica || in.System != c.System || !in.CommitsAwait(m.cfg.Address) {
-			return false
-		}
-		var has []string
-		if member.Query(ctx, "select json_agg(name) from pg_ls_waldir()", &has) != nil {
-			return false
-		}
-		inherited.Store(&has)
-		return true
-	}) {
+	inherited, hasAlternative := m.findWaitingPrimary(ctx, cluster, c.System)
+	if inherited == nil {
+		m.awaitedSince = time.Time{}
+		return nil
+	}
+	if m.awaitedSince.Before(c.Modified) {
+		m.awaitedSince = time.Now()
+	}
+	if hasAlternative && time.Since(m.awaitedSince) < standbyGrace {
 		return nil
 	}
 	onlyHere := slices.DeleteFunc(slices.Clone(backlog), func(s string) bool {
-		return slices.Contains(*inherited.Load(), s)
+		return slices.Contains(inherited, s)
 	})
 	if err := m.preserveSegments(p, unarchivedDir, onlyHere...); err != nil {
 		return fmt.Errorf("commits are waiting for this node, which has the only copy of %d unarchived "+
@@ -63,6 +64,36 @@ func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) err
 			"with `kill -QUIT %d`", len(onlyHere), err, p.Pid)
 	}
 	return errors.Join(m.addGap(backlog), p.Quit())
+}
+
+// findWaitingPrimary returns the WAL files of a primary whose commits wait for this node, or nil.
+// hasAlternative reports that a running standby which it lacks could confirm them too.
+func (m *Manager) findWaitingPrimary(
+	ctx context.Context, cluster dbhooks.ClusterInfo, system string,
+) (segments []string, hasAlternative bool) {
+	var mu sync.Mutex
+	var primary session.Info
+	var standbys []string
+	m.dialer.AnyMember(ctx, cluster, false, func(member *session.Source) bool {
+		in, err := member.QueryInfo(ctx)
+		if err != nil || in.System != system {
+			return false
+		}
+		var has []string
+		waits := !in.Replica && in.CommitsAwait(m.cfg.Address) &&
+			member.Query(ctx, "select json_agg(name) from pg_ls_waldir()", &has) == nil
+		mu.Lock()
+		defer mu.Unlock()
+		if waits {
+			primary, segments = in, has
+		} else if in.Replica {
+			standbys = append(standbys, member.Addr)
+		}
+		return waits
+	})
+	return segments, slices.ContainsFunc(standbys, func(addr string) bool {
+		return primary.CommitsAwait(addr) && !primary.IsConfirmedBy(addr)
+	})
 }
 
 // preserveSegments copies segments out of pg_wal, unless that would fill the disk.

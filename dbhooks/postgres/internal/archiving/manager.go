@@ -19,6 +19,8 @@ type Manager struct {
 	settings *serverconf.Manager
 
 	upkeep archiveUpkeep
+	// awaitedSince is when AbandonBacklog first found commits waiting for this node.
+	awaitedSince time.Time
 
 	status, secondStatus atomic.Pointer[model.ArchiveStatus] // from Tend
 }

@@ -262,6 +262,16 @@ func (in Info) CommitsAwait(addr string) bool {
 	return needed > 0 && (slices.Contains(names, addr) || slices.Contains(names, "*"))
 }
 
+// IsConfirmedBy reports whether the standby at addr is connected to a primary as a synchronous one.
+func (in Info) IsConfirmedBy(addr string) bool {
+	for _, r := range in.Replicas {
+		if r.Name == addr && r.Priority > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // Activity returns a value that stays the same while the server is idle.
 func (in Info) Activity() string {
 	return fmt.Sprint(in.LSN, in.Loaded, in.Paused, in.IsStreaming(), len(in.Replicas))
