@@ -2,6 +2,7 @@ package model
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -203,7 +204,7 @@ type Instance struct {
 	SecondArchive *ArchiveStatus `json:"secondArchive,omitempty"`
 	// Reserve is set for the reserve of a major upgrade, which admits no clients.
 	Reserve *ReserveStatus `json:"reserve,omitempty"`
-	// SetAside lists the preserved data directories.
+	// SetAside lists the preserved data directories, oldest first.
 	SetAside []Aside `json:"setAside,omitempty"`
 	// Adoption describes an existing database that the cluster has not adopted; nil for all others.
 	Adoption *Adoption `json:"adoption,omitempty"`
@@ -258,6 +259,14 @@ type Aside struct {
 	Path  string    `json:"path"`
 	Bytes Bytes     `json:"bytes"`
 	Since time.Time `json:"since"`
+}
+
+// PreservedCopies returns how often the data in SetAside were preserved. One occasion leaves a
+// directory on each of the database's disks.
+func (in Instance) PreservedCopies() int {
+	return len(slices.CompactFunc(slices.Clone(in.SetAside), func(a, b Aside) bool {
+		return !a.Since.IsZero() && a.Since.Equal(b.Since)
+	}))
 }
 
 // Service is one database process that a node runs.

@@ -110,7 +110,7 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait)
 	clone := r.fromPrimary(model.OpClone)
 	// The last clone may have helped, and the server may have diverged again. It must then not need
 	// an operator only because of directories that were preserved long ago.
-	preserved := len(r.svc.LastKnown().SetAside)
+	preserved := r.svc.LastKnown().PreservedCopies()
 	clone.Args.Force = (tried.Clones > 0 && preserved < disruption.MaxClones || !r.svc.Up()) && r.mayForce()
 	var limit string
 	fix := remedy.FixCause(r.n.Name())

@@ -72,6 +72,9 @@ func TestRepairTriesStrongerRemediesOnAFailingReplica(t *testing.T) {
 			s.Disk, s.Instance.SetAside = &model.Disk{Free: 25, Size: 100}, []model.Aside{{Bytes: 20}, {}, {}}
 		}), follow, "repair-exhausted"},
 		{"no fourth clone is made", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
+		{"the directories of one database on three disks count once", damaged(crashing()).instance("n2", func(in *instance) {
+			in.SetAside = []model.Aside{{Since: t0}, {Since: t0}, {Since: t0}}
+		}), clone + " force", "cannot-start"},
 		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]model.Aside, 3) }), "start n2", "repair-exhausted"},
 	})
 }

@@ -237,9 +237,9 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Servi
 		return
 	case !in.Initialised || needsNewCopy(c, n, in):
 		st.Op, st.Args.Force = model.OpClone, in.Initialised
-		if st.Args.Force && len(in.SetAside) >= disruption.MaxClones {
+		if st.Args.Force && in.PreservedCopies() >= disruption.MaxClones {
 			p.add(wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
-				"preserved data directories", n.Name(), in.Reason, len(in.SetAside)).With(removePreserved(n.Name())))
+				"preserved data directories", n.Name(), in.Reason, in.PreservedCopies()).With(removePreserved(n.Name())))
 			return
 		}
 		failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot)

@@ -59,6 +59,45 @@ func TestFullPrimaryIsClonedThroughAStandby(t *testing.T) {
 	n.cameFrom(standby.cfg.Address)
 }
 
+// A rewind that runs out of space would leave unusable data.
+func TestRewindNeedsSpaceForTheSourcesWAL(t *testing.T) {
+	t.Parallel()
+	program := server(t)
+	if !canMount(t) {
+		return
+	}
+	old, next := newInstance(t, program, nil), newInstance(t, program, nil)
+	disk := filepath.Dir(old.cfg.Dir)
+	succeed(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=320m"))
+	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
+	next.rejoins(model.OpClone, old.bootstrap(), 1)
+	old.divergeFrom(next, 2, "create table lost (n int)")
+	next.ask("select pg_create_physical_replication_slot('retains', true)")
+	for range 4 {
+		next.ask("select pg_logical_emit_message(true, '', ''); select pg_switch_wal()")
+	}
+
+	ballast := filepath.Join(disk, "ballast")
+	for _, tt := range []struct {
+		free    int64
+		want    string
+		blocked bool // a clone would fail too
+	}{
+		{10 << 20, "the disk is full", true},
+		{60 << 20, "pg_rewind would copy", false},
+	} {
+		var space syscall.Statfs_t
+		succeed(t, syscall.Statfs(disk, &space))
+		succeed(t, os.WriteFile(ballast, make([]byte, int64(space.Bavail)*space.Bsize-tt.free), 0o600))
+		r, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
+		if failsWith(t, err, tt.want); r.SetAside != "" || len(r.Blockers) > 0 != tt.blocked {
+			t.Errorf("with %d bytes free: got %+v; want nothing preserved, and blocked = %t", tt.free, r, tt.blocked)
+		}
+		succeed(t, os.Remove(ballast))
+	}
+	old.rejoins(model.OpRewind, next, 2)
+}
+
 func TestFullDataDisk(t *testing.T) {
 	t.Parallel()
 	program := server(t)

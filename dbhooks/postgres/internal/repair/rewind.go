@@ -55,6 +55,9 @@ func (m *Manager) rewindFrom(
 		}
 		return model.Result{History: own.History(), Position: uint64(own.LSN)}, err
 	}
+	if why := datadir.DescribeFullDisk(data); why != "" { // a base backup would fail too
+		return model.Result{Blockers: []string{why}}, errors.New(why)
+	}
 	from, err := divergencePoint(source, own)
 	if err == nil && fsutil.Exists(filepath.Join(data, "backup_label")) {
 		err = errors.New("the data directory has a backup_label, so it may not be consistent")
@@ -91,6 +94,9 @@ func (m *Manager) rewindFrom(
 	if err != nil {
 		return model.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
 	}
+	if err := checkSpaceForWAL(ctx, source, data); err != nil {
+		return model.Result{}, err
+	}
 	aside := here.Spare(datadir.NewSuffix(datadir.AsidePrefix)).Data()
 	if err := atomicfile.Rename(kept, aside); err != nil {
 		return model.Result{}, err
@@ -103,6 +109,26 @@ func (m *Manager) rewindFrom(
 	}
 	m.condition.SetDiverged("")
 	return model.Result{SetAside: aside}, nil
+}
+
+// checkSpaceForWAL fails if the source's pg_wal does not fit beside the local one. pg_rewind copies
+// every file of it before it removes any, and a rewind that fails leaves unusable data.
+func checkSpaceForWAL(ctx context.Context, source *session.Source, data string) error {
+	var sizes map[string]int64
+	if err := source.Query(ctx, "select json_object_agg(name, size) from pg_ls_waldir()", &sizes); err != nil {
+		return err
+	}
+	dir, need := filepath.Join(data, wal.DirName), model.Bytes(0)
+	for name, size := range sizes {
+		if !fsutil.Exists(filepath.Join(dir, name)) {
+			need += model.Bytes(size)
+		}
+	}
+	if _, free, known := datadir.FreeSpace(dir); known && need > free {
+		return fmt.Errorf("pg_rewind would copy %s of WAL from %s, but only %s is free in %s; a new base backup is required",
+			need.Human(), source.Addr, free.Human(), dir)
+	}
+	return nil
 }
 
 // rewindTo runs pg_rewind in spare directories. That keeps it away from the host's own files, which
