@@ -68,6 +68,7 @@ func (c *localCluster) checkFailsafe(t *testing.T) {
 	nodes := primaryFirst(before)
 	c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
 	c.stopAgent(t, nodes[1].Name)
+	c.awaitAgentExit(t, nodes[1].Name) // or it would suspend the lease
 	c.killAgent(t, nodes[2].Name)
 	for start := time.Now(); time.Since(start) < 3*model.DefaultLeaseTTL.Std(); {
 		acked, _, _ := c.Writer.Seen("")

@@ -123,9 +123,11 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 	alice.run(0, "requested `app create shop`", "events")
 
 	// Only a login reveals this obstacle, and by then the former password is gone.
-	queryPrimary(t, c.settle(t), "alter role shop set session_preload_libraries = missing")
+	current, err := c.observe(t.Context())
+	must(t, err)
+	queryPrimary(t, current, "alter role shop set session_preload_libraries = missing")
 	connection = alice.run(failed, "keep the URL", "app create shop --new-password")
-	queryPrimary(t, c.settle(t), "alter role shop reset all")
+	queryPrimary(t, current, "alter role shop reset all")
 	must(t, exec.CommandContext(t.Context(), "psql", "-Xc", "revoke connect on database shop from public, shop", connection).Run())
 	if alice.run(failed, "CONNECT", "app create shop --new-password") != "" {
 		t.Error("`app create` has printed a URL that is refused")
