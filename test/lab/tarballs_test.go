@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -304,6 +305,15 @@ func checkCurrentLink(host string) error {
 	return nil
 }
 
+// poweredBoot identifies a host's present boot, or returns "" if its disk is not mounted.
+func poweredBoot(host string) string {
+	if _, err := os.Stat(hostPath(host, "/etc/machine-id")); err != nil {
+		return ""
+	}
+	pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader")) // absent while it is down
+	return string(pid)
+}
+
 // watchLinks checks until the test ends that each host's "current" link stays in place and points
 // to a complete release.
 func (p *tarballTest) watchLinks(t *testing.T) {
@@ -315,11 +325,13 @@ func (p *tarballTest) watchLinks(t *testing.T) {
 		there := map[string]bool{}
 		for ticker := time.NewTicker(time.Millisecond); ; looks++ {
 			for _, h := range labHosts {
+				boot := poweredBoot(h)
 				_, err := os.Lstat(hostPath(h, filepath.Join(releaseStore(h), "current")))
-				if there[h] = there[h] || err == nil; there[h] && err != nil {
-					wrong[err.Error()] = true
+				if there[h] = there[h] || err == nil; !there[h] || err == nil {
+					err = checkCurrentLink(h)
 				}
-				if err := checkCurrentLink(h); err != nil {
+				// A power cut makes the host's disk fail, and then unmounts it.
+				if err != nil && !errors.Is(err, syscall.EIO) && boot != "" && boot == poweredBoot(h) {
 					wrong[err.Error()] = true
 				}
 			}
