@@ -116,8 +116,8 @@ type Instance struct {
 	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
 	// the instance unhealthy.
 	Warnings []string `json:"warnings,omitempty"`
-	// Overridden maps those of Warnings that say that a key of the desired state is not in effect to
-	// that key.
+	// Overridden maps each of Warnings that says that a key of the desired state is not in effect
+	// to that key.
 	Overridden map[string]string `json:"overridden,omitempty"`
 	// Advice lists, for `ferryman review` alone, what works but does not suit production. Each
 	// entry ends with its remedy.
