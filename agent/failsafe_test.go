@@ -63,7 +63,7 @@ func TestFailsafeKeepsPrimaryWhileReplicaAgentsAreStopped(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		t.Run(fmt.Sprint("frozen=", frozen), func(t *testing.T) {
 			inLab(t, 160, three, func(t *testing.T, l *lab) {
-				// A simulated crash takes seconds, in which neither the agent nor its guard confirms.
+				// A simulated crash takes seconds, during which nothing confirms the lease.
 				before, primary := l.formWithFailover("15s")
 				replicas := l.others(primary)
 				defer l.startStandIns(replicas...)()
