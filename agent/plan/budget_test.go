@@ -77,3 +77,14 @@ func TestStalledSwitchoverDoesNotBlameTheRelease(t *testing.T) {
 	x.s.Rollout.Updates["n1"] = update
 	try(t, []row{{"the primary has not been stopped", x, "part database halted", ""}})
 }
+
+// A lower durability would not admit the update, because maxUnavailable holds it too.
+func TestUpdateThatWouldBlockCommitsAdvisesRecoveryOfTheAbsentReplica(t *testing.T) {
+	t.Parallel()
+	x := calm(3).instance("n1", func(in *model.Instance) { in.SyncReplicas = 1 }).silent("n3", time.Minute)
+	gate := disruption.Preview(facts.New(x.s, x.v, t0), disruption.Action{Node: "n2", Slot: "db", Purpose: disruption.Update})
+	got := gate.Reason
+	if !strings.Contains(got, "commits would block") || !strings.Contains(got, "bring n3 back") || strings.Contains(got, "durability") {
+		t.Errorf("got %q, want only the advice to recover n3", got)
+	}
+}

@@ -183,8 +183,8 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 // no other node is down, or a cluster without a spare replica could never be upgraded.
 func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purpose) upgrade.Gate {
 	c := b.c
-	anyDown := slices.ContainsFunc(nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && o.Down != "" })
-	applies := purpose == Request || purpose == Update && anyDown && facts.Serves(c, n) && facts.PrimaryHealthy(c)
+	down := slices.IndexFunc(nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && o.Down != "" })
+	applies := purpose == Request || purpose == Update && down >= 0 && facts.Serves(c, n) && facts.PrimaryHealthy(c)
 	if !applies || n.Slot != c.State.Primary.Slot || c.State.Accepted == nil {
 		return upgrade.Gate{}
 	}
@@ -207,8 +207,12 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown").
 			With(remedy.Repair(c.PrimaryName(), "restore its agent's access to the server"))
 	case left < need && left < now:
+		advice := remedy.MoreReplicas()
+		if purpose == Update {
+			advice = nodes[down].Recovery()
+		}
 		return upgrade.Closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required)",
-			n.Name(), max(0, left), need).With(remedy.MoreReplicas())
+			n.Name(), max(0, left), need).With(advice)
 	}
 	return upgrade.Gate{}
 }
