@@ -72,6 +72,8 @@ type NodeView struct {
 	// CaughtUp reports that the node has twice, in this leader's term, applied the Raft log up to a
 	// barrier (see docs/DESIGN.md).
 	CaughtUp bool `json:"caughtUp"`
+	// AgentSince is when this leader first saw the agent's present process.
+	AgentSince time.Time `json:"agentSince,omitzero"`
 	// HealthySince is when its services became healthy; zero while they are not.
 	HealthySince time.Time `json:"healthySince,omitzero"`
 	// DownSince is when this leader first saw them unhealthy; zero while they are healthy.

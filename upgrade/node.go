@@ -165,10 +165,10 @@ func runsAgent(s model.NodeStatus, goal model.Target) bool {
 }
 
 // HealthyFor reports whether n's services have been healthy for d. For PartAgents it reports
-// whether the agent is reachable and caught up.
+// whether the agent is reachable and caught up, and has not restarted for d.
 func (n Node) HealthyFor(part model.Part, d model.Duration, now time.Time) bool {
 	if part == model.PartAgents {
-		return n.View.Reachable && n.View.CaughtUp
+		return n.View.Reachable && n.View.CaughtUp && now.Sub(n.View.AgentSince) >= d.Std()
 	}
 	return n.Down == "" && !n.View.HealthySince.IsZero() && now.Sub(n.View.HealthySince) >= d.Std()
 }

@@ -155,6 +155,12 @@ func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 	if gate = cmp.Or(gate, upgrade.Quorum(c.Nodes, n.ID())); !gate.Open() {
 		return gate.Prefixed("the update of %s is waiting: ", n.Name()).Wait(n.ID())
 	}
+	for _, o := range q.r.Updated() { // the budget has judged those that are unreachable
+		if q.r.Status == model.PartOpen && o.View.Reachable && !o.HealthyFor(u.Part, c.Policy.MinHealthy, c.Now) {
+			return wait("min-healthy", o.ID(), "%s will be updated after the agent on %s has run for %s",
+				n.Name(), o.Name(), c.Policy.MinHealthy)
+		}
+	}
 	return u.blocker(u.next(), q.stops()...)
 }
 

@@ -217,6 +217,15 @@ func TestRolloutOrder(t *testing.T) {
 		}
 		return x
 	}
+	// updatedAgent adds a node whose update ended long ago, and whose agent has run for uptime.
+	updatedAgent := func(x *sit, name string, uptime time.Duration) *sit {
+		return restarted(x, name).view(name, func(v *model.NodeView) { v.AgentSince = t0.Add(-uptime) }).
+			part(model.PartAgents, func(pp *progress) {
+				pp.Finished = append(pp.Finished, model.FinishedUpdate{Node: model.NodeID(name), Ended: t0.Add(-2 * time.Minute)})
+			})
+	}
+	afterCanary := func() *sit { return updatedAgent(agents(3), "n2", time.Minute) }
+	beforeLast := func() *sit { return updatedAgent(afterCanary(), "n3", time.Minute) }
 	joined := func(after time.Duration) func(*model.Member) {
 		return func(m *model.Member) { m.Joined = t0.Add(after) }
 	}
@@ -257,6 +266,12 @@ func TestRolloutOrder(t *testing.T) {
 		{"agents: non-voters first", agents(4), "begin-passage n4 agents", ""},
 		{"agents: voters after non-voters", restarted(agents(4), "n4"), "begin-passage n2 agents", ""},
 		{"agents: the leader last", restarted(agents(4), "n2", "n3", "n4"), "begin-passage n1 agents", ""},
+		{"agents: the next update begins after the bake time", afterCanary(), "begin-passage n3 agents", ""},
+		{"agents: a crash of the canary restarts the bake time", updatedAgent(agents(3), "n2", 59*time.Second), "", "bake"},
+		{"agents: the next update waits for minHealthy", updatedAgent(afterCanary(), "n3", 9*time.Second), "", "min-healthy"},
+		{"agents: the next update begins after minHealthy", beforeLast(), "begin-passage n1 agents", ""},
+		{"agents: completion waits for minHealthy", updatedAgent(beforeLast(), "n1", 9*time.Second), "", "min-healthy"},
+		{"agents: the part completes after minHealthy", updatedAgent(beforeLast(), "n1", 10*time.Second), "part agents complete", ""},
 		{"agents: no update begins while another agent is unreachable", agents(3).silent("n3", time.Second), "", "budget"},
 		{"agents: a larger budget does not override the quorum", agents(3).document(two).silent("n3", time.Second), "", "quorum"},
 		{"agents: one at a time, however large the budget", agents(4).document(two), "begin-passage n4 agents", ""},

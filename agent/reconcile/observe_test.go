@@ -92,6 +92,22 @@ func TestHealthySince(t *testing.T) {
 	}
 }
 
+// A crash may fall between two polls, so only the boot ID shows it.
+func TestAgentSinceFollowsTheBootID(t *testing.T) {
+	t.Parallel()
+	var seen model.NodeView
+	for i, poll := range []struct {
+		bootID string
+		want   int // the poll that first saw it
+	}{{"a", 0}, {"a", 0}, {"b", 2}, {"b", 2}} {
+		at := func(i int) time.Time { return t0.Add(time.Duration(i) * time.Second) }
+		seen = reconcile.See(&model.View{}, model.Primary{}, "n1", seen, model.NodeStatus{BootID: poll.bootID}, at(i))
+		if !seen.AgentSince.Equal(at(poll.want)) {
+			t.Errorf("poll %d: the agent runs since %v, want %v", i, seen.AgentSince, at(poll.want))
+		}
+	}
+}
+
 // Replicas' positions are compared with Written.Previous, an earlier position of the primary. That
 // position must be reset when the primary's replicas or synchronous settings change.
 func TestPreviousPositionIsResetWhenDurabilityChanges(t *testing.T) {

@@ -31,6 +31,9 @@ func updateView(v *model.View, p model.Primary, old model.NodeView, seen statusR
 	if old.Known && !old.Reachable {
 		now.Returned = seen.at
 	}
+	if old.Status.BootID != seen.status.BootID {
+		now.AgentSince = seen.at
+	}
 	now.HealthySince = healthySince(old, seen)
 	now.Moved, now.StoppedAt, now.TimedOut = lastProgress(old, seen), lastStop(old, seen), lastTimeout(old, seen)
 	now.Advanced = old.AdvancedWith(seen.status, seen.at)

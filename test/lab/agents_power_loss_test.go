@@ -269,7 +269,11 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	for _, h := range on {
 		f.put(t, h, map[string]string{"/srv/halt": cut.at})
 	}
-	f.publish(t, wanted, time.Second)
+	crashes, bake := strings.HasPrefix(wanted, "0.3."), time.Second
+	if crashes {
+		bake = 5 * time.Second // the canary's crash must fall into it
+	}
+	f.publish(t, wanted, bake)
 	host := ""
 	harness.Fast.Until(t, "an agent reaches the breakpoint", func() error {
 		for _, h := range on {
@@ -307,7 +311,7 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 
 	// The power loss must not change the result.
 	status := model.PartComplete
-	if strings.HasPrefix(wanted, "0.3.") {
+	if crashes {
 		status, f.doc.Agent.Version = model.PartReverted, at
 	}
 	if part := r.State.Rollout.Parts[model.PartAgents]; part.Status != status {

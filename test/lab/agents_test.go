@@ -104,7 +104,7 @@ func (f *agentUpgradeTest) publish(t *testing.T, version string, bake time.Durat
 	t.Helper()
 	one := 1
 	f.doc.Agent.Version, f.doc.Rollout.Canary, f.doc.Rollout.Bake = version, &one, model.Duration(bake)
-	f.doc.Rollout.ZeroBake = bake == 0
+	f.doc.Rollout.ZeroBake, f.doc.Rollout.MinHealthy = bake == 0, model.Duration(time.Second)
 	f.doc.Generation++
 	raw, err := json.Marshal(f.doc)
 	if err != nil {
@@ -174,7 +174,7 @@ func (f *agentUpgradeTest) rollBackBrokenAgents(t *testing.T) {
 			version := fmt.Sprintf("0.3.%d", i)
 			f.offer(t, version, bad.does)
 			at := time.Now()
-			f.publish(t, version, 55*time.Second)
+			f.publish(t, version, 25*time.Second) // ends before the second of two crashes
 			r := f.awaitRollout(t)
 			t.Logf("rolled back after %s; the longest time without a write was %s", time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
 			part := r.State.Rollout.Parts[model.PartAgents]
