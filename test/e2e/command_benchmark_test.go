@@ -43,9 +43,15 @@ func TestCommandBenchmark(t *testing.T) {
 	for i := range 100 {
 		queryPrimary(t, r, fmt.Sprintf("select pg_create_logical_replication_slot('s%d', 'pgoutput')", i))
 	}
-	c.await(t, "the slots are reported, and the replicas have caught up", func(r model.Report) error {
-		if slots := primarySlots(r); len(slots.List()) < 100 {
-			return fmt.Errorf("the primary reports %d slots", len(slots.List()))
+	// Before PostgreSQL 16, each replica restarts once to load its copies of the slots.
+	c.await(t, "all nodes have the slots, and the replicas have caught up", func(r model.Report) error {
+		for id, n := range r.View.Nodes {
+			svc, _ := n.Status.Service(r.State.Primary.Slot)
+			for i := range 100 {
+				if !svc.Instance.Slots.Find(fmt.Sprint("s", i)).Usable || len(svc.Instance.Upkeep) > 0 {
+					return fmt.Errorf("%s has not loaded the slot s%d", harness.NameOf(r, id), i)
+				}
+			}
 		}
 		if behind := queryPrimary(t, r, "select count(*) from pg_stat_replication where sent_lsn - replay_lsn > 0"); behind != "0" {
 			return fmt.Errorf("%s replicas are behind", behind)
