@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -128,7 +129,7 @@ func TestCrashedReplicaWithTheHigherOffset(t *testing.T) {
 			marked := func(m *managed, text string) (pid int) {
 				return m.awaitStatus(func(in model.Instance) bool {
 					marks, _ := os.ReadFile(filepath.Join(m.cfg.Dir, "ferryman-positions"))
-					return bytes.Contains(marks, fmt.Appendf(nil, `"position":%d,`, in.Position)) && bytes.Contains(marks, []byte(text))
+					return regexp.MustCompile(fmt.Sprintf(`"position":%d,.*%s`, in.Position, text)).Match(marks)
 				}).PID
 			}
 			primary.command("CONFIG SET appendfsync always repl-ping-replica-period 3600")
