@@ -90,7 +90,7 @@ func (c controlAPI) Debug(context.Context) (rpc.DebugReport, error) {
 	for _, server := range g.Raft.Configuration() {
 		id := model.NodeID(server.ID)
 		d.Servers = append(d.Servers, rpc.RaftServer{
-			Node:     rpc.Node{ID: id, Name: s.Members[id].Name, Address: server.Address},
+			ID: id, Name: s.Members[id].Name, Address: server.Address,
 			Suffrage: model.Suffrage(server.Suffrage),
 		})
 	}

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"ferryman/agent/source"
-	"ferryman/internal/remote"
 )
 
 // underMemoryCap repeats the test in a process that dies once it has grown by size bytes. It
@@ -63,7 +62,7 @@ func TestLargeUploadsShareOneBudget(t *testing.T) {
 	}
 	defer closeAll()
 	upload := func(cluster, length string) (status int) {
-		s.registry.get(cluster).relay.add(&relayed{Delivery: remote.Delivery{Ticket: "t"}})
+		s.registry.get(cluster).relay.add(&relayed{Ticket: "t"})
 		conn, err := net.Dial("tcp", server.Listener.Addr().String())
 		s.check(err)
 		open = append(open, conn)

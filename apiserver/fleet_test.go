@@ -160,7 +160,7 @@ func healthy(events ...uint64) model.Report {
 		}
 		r.State.Members[id] = model.Member{ID: id, Name: fmt.Sprint("n", i+1)}
 		r.View.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{
-			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db", Engine: "redis"}, Instance: in}}}}
+			Services: []model.ServiceStatus{{Slot: "db", Engine: "redis", Instance: in}}}}
 	}
 	for _, seq := range events {
 		r.State.LastEvent = seq

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"ferryman/agent/source"
-	"ferryman/model"
 )
 
 // countingHosts returns hosts whose program only appends a byte to the file calls.
@@ -31,7 +30,7 @@ func TestUnsavedRequestLeavesNoHostPending(t *testing.T) {
 	if err := os.WriteFile(dir, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := source.HostRequest{NumDesiredHosts: 1, Term: 1, Checked: true, HostOrder: model.HostOrder{Missing: new(1)}}
+	r := source.HostRequest{NumDesiredHosts: 1, Term: 1, Checked: true, Missing: new(1)}
 	if h.request(t.Context(), r, &received{}) == nil {
 		t.Fatal("the request was accepted without being saved")
 	}

@@ -50,7 +50,7 @@ func newViewers(config Config) (viewers, error) {
 	if (v.header == "") != (config.Viewer.ProxyAddresses == "") {
 		return v, fmt.Errorf("%w: viewer.proxy_header and viewer.proxy_addresses must be set together", model.ErrInvalid)
 	}
-	for _, entry := range strings.Fields(strings.ReplaceAll(config.Viewer.ProxyAddresses, ",", " ")) {
+	for entry := range strings.FieldsSeq(strings.ReplaceAll(config.Viewer.ProxyAddresses, ",", " ")) {
 		network, err := netip.ParsePrefix(entry)
 		if address, plain := netip.ParseAddr(entry); plain == nil {
 			network, err = address.Prefix(address.BitLen())

@@ -35,12 +35,7 @@ type Traits struct {
 
 // Can reports whether the engine supports op.
 func (t Traits) Can(op Op) bool {
-	for _, o := range t.Ops {
-		if o == op {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(t.Ops, op)
 }
 
 // Role is an instance's replication role.

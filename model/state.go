@@ -280,10 +280,8 @@ func (s State) RolloutHold() (string, bool) {
 
 // ClusterName returns the user-chosen name with which a cluster ID begins.
 func ClusterName(id string) string {
-	if i := strings.LastIndexByte(id, '-'); i > 0 {
-		return id[:i]
-	}
-	return id
+	name, _, _ := strings.CutLast(id, "-")
+	return cmp.Or(name, id)
 }
 
 // Accepted is a desired state that is in effect.

@@ -40,7 +40,7 @@ func (w *Window) UnmarshalText(text []byte) error {
 	}
 	var out Window
 	if len(fields) == 2 {
-		for _, name := range strings.Split(fields[0], ",") {
+		for name := range strings.SplitSeq(fields[0], ",") {
 			day := -1
 			for i, known := range weekdays {
 				if strings.EqualFold(name, known) {

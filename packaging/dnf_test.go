@@ -50,7 +50,7 @@ func newFedora(t *testing.T) *fedora {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fedora{Manager: install.Manager{Keep: keep, Host: install.OnHost{}, Patience: time.Millisecond, Tool: tool}}
+	f := &fedora{Keep: keep, Host: install.OnHost{}, Patience: time.Millisecond, Tool: tool}
 	f.Client = installer.Client{Run: installer.RunDir, State: installer.StateDir, Envelope: func() []byte { return nil }, Look: tool.Installed,
 		Once: func(_ context.Context, unit string) error {
 			if out, ok := run(t, "systemctl", "start", unit); !ok {

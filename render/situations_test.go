@@ -25,7 +25,7 @@ func member(id model.NodeID, name string) model.Member {
 func replica(id model.NodeID, name, version string) model.NodeView {
 	return model.NodeView{Known: true, Reachable: true, CaughtUp: true, Contact: before(time.Second), HealthySince: before(20 * time.Minute),
 		Status: model.NodeStatus{ID: id, Name: name, Cluster: "orders-0123abcd", Agent: model.Target{Version: "0.2.0"},
-			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db", Engine: "demodb"}, Unit: model.UnitState{Active: true},
+			Services: []model.ServiceStatus{{Slot: "db", Engine: "demodb", Unit: model.UnitState{Active: true},
 				Instance: model.Instance{Running: true, Initialised: true, Role: model.RoleReplica, Version: version, Position: 5829, Streaming: true, Healthy: true}}}}}
 }
 

@@ -2,6 +2,7 @@ package upgrade_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -141,9 +142,9 @@ func TestDatabaseUpdate(t *testing.T) {
 			p := replica("n1", primary)
 			f := upgrade.Facts{Goal: model.Goal{Target: tt.goal}, Engine: "demodb", Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3}, PrimaryService: p.View.Status.Services[0], PrimaryAnswers: true,
 				Ended: func(_ string, op model.Op) *model.Step {
-					for i := len(tt.tried) - 1; i >= 0; i-- {
-						if tt.tried[i].Op == op {
-							st := tt.tried[i]
+					for i, st := range slices.Backward(tt.tried) {
+						if st.Op == op {
+
 							st.ID = uint64(i + 1)
 							return &st
 						}

@@ -79,7 +79,7 @@ func leads(t *testing.T, cfg cluster.Config) (f *follower, transport *cluster.GR
 		}
 	})
 	return f, transport, func(entries ...*raft.Log) error {
-		req := raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1:1")}, Term: 7, Entries: entries}
+		req := raft.AppendEntriesRequest{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1:1"), Term: 7, Entries: entries}
 		//lint:ignore SA1019 raft sends it yet, and its transport knows a heartbeat by it
 		req.Leader = []byte("n1:1")
 		var resp raft.AppendEntriesResponse

@@ -170,7 +170,7 @@ func (c *checker) fleet(cfg APIServer) {
 	if !headerName.MatchString(cfg.Viewer.ProxyHeader) {
 		c.errorf("viewer.proxy_header", "%q is not a header name such as X-Forwarded-User", cfg.Viewer.ProxyHeader)
 	}
-	for _, entry := range strings.Fields(strings.ReplaceAll(cfg.Viewer.ProxyAddresses, ",", " ")) {
+	for entry := range strings.FieldsSeq(strings.ReplaceAll(cfg.Viewer.ProxyAddresses, ",", " ")) {
 		_, notNetwork := netip.ParsePrefix(entry)
 		if _, notAddress := netip.ParseAddr(entry); notAddress != nil && notNetwork != nil {
 			c.errorf("viewer.proxy_addresses", "%q is neither an IP address nor a network such as 10.0.0.0/24", entry)

@@ -42,7 +42,7 @@ func checkFile(t reflect.Type, file string, raw []byte, set setter) (problems Pr
 		d.Decode(root, scratch.Interface(), "")
 	}
 	for _, p := range d.Problems {
-		problems = append(problems, Problem{place: place{File: file, Line: p.Line}, Key: p.Path, Text: p.Reason})
+		problems = append(problems, Problem{File: file, Line: p.Line, Key: p.Path, Text: p.Reason})
 	}
 	for _, key := range slices.Sorted(maps.Keys(d.Lines)) { // a list precedes its entries
 		switch at := (place{File: file, Line: d.Lines[key]}); {

@@ -230,7 +230,7 @@ func TestPatroniCluster(t *testing.T) {
 		return model.Member{ID: model.NodeID(name), Name: name, Services: []model.Service{{Slot: "db", Address: name + ":5432"}}}
 	}
 	view := func(in model.Instance, reachable bool) model.NodeView {
-		return model.NodeView{Reachable: reachable, Status: model.NodeStatus{Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: in}}}}
+		return model.NodeView{Reachable: reachable, Status: model.NodeStatus{Services: []model.ServiceStatus{{Slot: "db", Instance: in}}}}
 	}
 	behind, detail := replica, *replica.Detail
 	detail.Replayed -= 16

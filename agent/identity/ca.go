@@ -268,7 +268,7 @@ func newKey() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P256(),
 
 func serial() *big.Int {
 	b := make([]byte, 16)
-	rand.Read(b) // never fails since Go 1.24
+	rand.Read(b) // never fails
 	b[0] &= 0x7f // RFC 5280 4.1.2.2: positive
 	b[0] |= 0x40 // and never zero
 	return new(big.Int).SetBytes(b)

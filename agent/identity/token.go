@@ -38,7 +38,7 @@ func (id *Identity) NewToken() Token { return newToken(sha256.Sum256(id.current(
 
 func newToken(pin [sha256.Size]byte) Token {
 	id := make([]byte, 8)
-	rand.Read(id) // never fails since Go 1.24
+	rand.Read(id) // never fails
 	t := Token{ID: hex.EncodeToString(id), Pin: pin}
 	rand.Read(t.secret[:])
 	return t

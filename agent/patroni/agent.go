@@ -19,9 +19,9 @@ const agentPort = "7440"
 // hostPort splits an address as Patroni does: the port is optional, and several hosts may precede
 // it.
 func hostPort(s, port string) (host, at string) {
-	i := strings.LastIndexByte(s, ':')
-	if _, err := strconv.ParseUint(s[i+1:], 10, 16); i >= 0 && err == nil {
-		s, port = s[:i], s[i+1:]
+	before, after, _ := strings.CutLast(s, ":")
+	if _, err := strconv.ParseUint(after, 10, 16); err == nil {
+		s, port = before, after
 	}
 	var hosts []string
 	for host := range strings.SplitSeq(s, ",") {

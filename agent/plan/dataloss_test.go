@@ -243,7 +243,7 @@ func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 		"proceeds if the replica has kept running":                    {answered(safe(3), 0), false},
 		"waits if an earlier leader started the replica":              {booted(0).did(model.OpStart, "n2", ago(time.Minute)), true},
 		"waits if the replica booted long before the other nodes":     {booted(0).processStarted("n2", 30*time.Minute), true},
-		"waits if the replica has streamed only from another replica": {source(booted(0), ptr("n3:5000")), true},
+		"waits if the replica has streamed only from another replica": {source(booted(0), new("n3:5000")), true},
 		"waits although an earlier leader's clock was behind":         {beganAt(booted(0), t0.Add(-time.Hour)), true},
 		"proceeds although an earlier leader's clock was ahead":       {beganAt(booted(30*time.Second), t0.Add(time.Hour)), false},
 		"waits if the agent reports no replication source":            {source(booted(0), nil), true},

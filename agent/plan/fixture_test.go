@@ -63,7 +63,7 @@ func (x *sit) add(name string) *sit {
 	v1 := model.Target{Version: "1"}
 	x.v.Nodes[n] = model.NodeView{Known: true, Reachable: true, CaughtUp: true, Contact: t0, HealthySince: t0.Add(-time.Hour),
 		Status: model.NodeStatus{ID: n, Name: name, BootID: "b1", Services: []model.ServiceStatus{{Service: svc, Traits: traits, Selected: v1, Launched: v1,
-			Unit: model.UnitState{Active: true, StartID: "i1"}, StreamedFrom: ptr("n1:5000"),
+			Unit: model.UnitState{Active: true, StartID: "i1"}, StreamedFrom: new("n1:5000"),
 			Instance: model.Instance{Running: true, Initialised: true, Role: model.RoleReplica, Version: "1", Epoch: 3, History: "h", Position: 70,
 				Following: "n1:5000", Streaming: true, Healthy: true}}}}}
 	x.v.Raft[n] = model.Nonvoter
@@ -103,8 +103,6 @@ func (x *sit) stopped(name string) *sit {
 	}).view(name, func(v *model.NodeView) { v.HealthySince = time.Time{} })
 }
 
-func ptr[T any](v T) *T { return &v }
-
 // skew is how far the clocks of the hosts in processStarted are from the leader's.
 const skew = -7 * time.Hour
 
@@ -122,7 +120,7 @@ func (x *sit) processStarted(name string, d time.Duration) *sit {
 
 // restartedByItself restarts a node's database without a step, as a boot or Restart= does.
 func (x *sit) restartedByItself(name string) *sit {
-	return x.processStarted(name, time.Second).service(name, func(s *model.ServiceStatus) { s.StreamedFrom = ptr("") })
+	return x.processStarted(name, time.Second).service(name, func(s *model.ServiceStatus) { s.StreamedFrom = new("") })
 }
 
 // silent makes a node unreachable for the last d.
@@ -361,7 +359,7 @@ func try(t *testing.T, rows []row) {
 			if got := acts(d); got != tt.want {
 				t.Errorf("acts\n got  %s\n want %s\n waits %s", got, tt.want, waits(d))
 			}
-			for _, code := range strings.Fields(tt.waits) {
+			for code := range strings.FieldsSeq(tt.waits) {
 				if !slices.ContainsFunc(d.Waits, func(w model.Wait) bool { return w.Code == code }) {
 					t.Errorf("no wait %q in %s", code, waits(d))
 				}

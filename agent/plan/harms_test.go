@@ -319,7 +319,7 @@ func TestEveryKindOfActionIsJudged(t *testing.T) {
 	}
 	for _, list := range exempt {
 		var of string
-		for _, word := range strings.Fields(list) {
+		for word := range strings.FieldsSeq(list) {
 			if strings.HasSuffix(word, ":") {
 				of = word
 			} else {

@@ -65,7 +65,7 @@ func TestHealthySince(t *testing.T) {
 	before, now := t0.Add(-time.Hour), t0
 	status := func(healthy bool, start string) model.NodeStatus {
 		return model.NodeStatus{Services: []model.ServiceStatus{{
-			Service:  model.Service{Slot: "db"},
+			Slot:     "db",
 			Instance: model.Instance{Running: true, Healthy: healthy},
 			Unit:     model.UnitState{Active: true, StartID: start},
 		}}}
@@ -133,7 +133,7 @@ func TestPreviousPositionIsResetWhenDurabilityChanges(t *testing.T) {
 		for _, in := range test.reports {
 			in.Running, in.Writable, in.Epoch, in.History = true, true, 1, "h"
 			status := model.NodeStatus{Services: []model.ServiceStatus{
-				{Service: model.Service{Slot: "db"}, Instance: in},
+				{Slot: "db", Instance: in},
 			}}
 			reconcile.See(&view, primary, "n1", old, status, time.Time{})
 			old = model.NodeView{Reachable: true, Status: status}

@@ -72,8 +72,8 @@ func (w *world) chooseBackups(seed uint64) {
 	}
 	w.writes = 3
 	w.first.stored = []storedBackup{{
-		Backup: model.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
-		data:   savedData{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
+		ID: "inherited", Ended: begin.Add(-time.Hour),
+		data: savedData{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
 	}}
 	w.configureBackups()
 	w.doc.Backups.Bootstrap = &model.BackupBootstrap{}
@@ -209,8 +209,8 @@ func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail 
 		}
 		out.Backup = fmt.Sprint("b", st.ID)
 		repo.stored = append(repo.stored, storedBackup{
-			Backup: model.Backup{ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now},
-			data:   savedData{true, slices.Clone(d.log), d.history, d.past},
+			ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now,
+			data: savedData{true, slices.Clone(d.log), d.history, d.past},
 		})
 		w.counts["backups"+model.InRepository(args.Second)]++
 	case model.OpBackupExpire:

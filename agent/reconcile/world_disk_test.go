@@ -2,6 +2,7 @@ package reconcile_test
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -250,9 +251,7 @@ func (d *database) holds(history string, position uint64) bool {
 // next begins a new history and records where the previous one ended.
 func (d *database) next(history string) {
 	past := map[string]int{}
-	for h, end := range d.past {
-		past[h] = end
-	}
+	maps.Copy(past, d.past)
 	if d.history != "" {
 		past[d.history] = len(d.log)
 	}

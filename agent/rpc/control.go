@@ -119,7 +119,7 @@ func DialControl(path string) (*ControlClient, error) {
 	if err != nil {
 		return nil, fmt.Errorf("control socket %s: %w", path, err)
 	}
-	return &ControlClient{caller: caller{conn: conn, last: last, service: controlService, whom: path}}, nil
+	return &ControlClient{conn: conn, last: last, service: controlService, whom: path}, nil
 }
 
 // Close closes the connection.

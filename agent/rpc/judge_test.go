@@ -47,7 +47,7 @@ func TestPeerAuthorization(t *testing.T) {
 		"revoked key under another name":                                   {node: "n7", key: "stolen", answers: rpc.ErrOutcast},
 	} {
 		m.close(tt.closed)
-		shown := identity.Shown{Peer: identity.Peer{Cluster: "orders", Name: tt.node}, Key: tt.key, Authority: "ca", Doubt: tt.doubt, Vouched: tt.vouched}
+		shown := identity.Shown{Cluster: "orders", Name: tt.node, Key: tt.key, Authority: "ca", Doubt: tt.doubt, Vouched: tt.vouched}
 		if err := members.Judge(shown); !errors.Is(err, tt.calls) {
 			t.Errorf("%s calls: %v, want %v", name, err, tt.calls)
 		}

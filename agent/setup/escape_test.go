@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"ferryman/agent/config"
 )
 
 // systemd decodes \x20 in commands, but not in lists of paths.
@@ -29,7 +27,7 @@ func TestSystemdReadsUnusualPaths(t *testing.T) {
 	}
 	const dir = "/srv/a b\tc:d%i${E}\\f\"g'h;#@"
 	h := Host{Root: image(t, map[string]string{unitsDir + "/db.service": "[Service]\n"}), Out: io.Discard}
-	db := &database{Database: config.Database{DataDir: dir + "/data", Home: dir + "/home"}, unit: "db.service", user: "db"}
+	db := &database{DataDir: dir + "/data", Home: dir + "/home", unit: "db.service", user: "db"}
 	db.layout.Volumes, db.layout.Environment = []string{dir + "/wal"}, []string{"DATA=" + dir}
 	text := databaseDropIn("", dir+"/agent.yaml", db, false)
 	if err := h.write(filepath.Join(h.Root, dropInOf(db.unit)), text); err != nil {

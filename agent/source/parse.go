@@ -72,8 +72,8 @@ type decoder struct {
 
 func newDecoder() *decoder {
 	// backups.repository is optional, but the state format fixes its tag. The checker validates it.
-	return &decoder{Decoder: yamlstruct.Decoder{Tag: "json", Optional: []string{"backups.repository"},
-		Hint: func(_, key string, known []string) string { return suggestion(key, known) }}}
+	return &decoder{Tag: "json", Optional: []string{"backups.repository"},
+		Hint: func(_, key string, known []string) string { return suggestion(key, known) }}
 }
 
 // parse returns the root of the only document in raw, or nil after recording a problem.

@@ -249,8 +249,7 @@ func (c *connection) do(
 		if response != nil {
 			response.Body.Close()
 		}
-		var wrapped *url.Error // repeats method and URL
-		if errors.As(err, &wrapped) {
+		if wrapped, ok := errors.AsType[*url.Error](err); ok { // repeats method and URL
 			err = wrapped.Err
 		}
 		if cause := context.Cause(ctx); cause != nil {

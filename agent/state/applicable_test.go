@@ -20,7 +20,7 @@ func TestInapplicableKeysAreRefusedUnlessStored(t *testing.T) {
 		var v model.View
 		if db.Engine == "" {
 			v.Nodes = map[model.NodeID]model.NodeView{"n1": {Status: model.NodeStatus{Services: []model.ServiceStatus{
-				{Service: model.Service{Engine: "exec"}, Traits: model.Traits{Ops: []model.Op{model.OpFence}}}}}}}
+				{Engine: "exec", Traits: model.Traits{Ops: []model.Op{model.OpFence}}}}}}}
 		}
 		doc := model.Document{Nodes: 3, Database: db}
 		if state.CheckApplicable(model.State{}, v, doc) == nil {

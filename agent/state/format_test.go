@@ -183,10 +183,8 @@ func shape(of reflect.Type) (string, reflect.Type) {
 	if of == reflect.TypeFor[model.Policy]() || of == reflect.TypeFor[model.FailoverPolicy]() {
 		return "object", of // their encoders only keep explicit zeros
 	}
-	for _, own := range []reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[encoding.TextMarshaler]()} {
-		if of.Implements(own) {
-			return strings.ToLower(of.Name()), nil
-		}
+	if slices.ContainsFunc([]reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[encoding.TextMarshaler]()}, of.Implements) {
+		return strings.ToLower(of.Name()), nil
 	}
 	if of.Kind() == reflect.Struct && of != reflect.TypeFor[time.Time]() {
 		return "object", of

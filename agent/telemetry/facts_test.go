@@ -20,7 +20,7 @@ var (
 func before(d time.Duration) time.Time { return now.Add(-d) }
 
 func service(role model.Role) model.ServiceStatus {
-	return model.ServiceStatus{Service: model.Service{Slot: "db", Engine: "redis"}, Unit: model.UnitState{Active: true},
+	return model.ServiceStatus{Slot: "db", Engine: "redis", Unit: model.UnitState{Active: true},
 		Instance: model.Instance{Running: true, Healthy: true, Role: role, Writable: role == model.RolePrimary, Streaming: role == model.RoleReplica, Epoch: 2, Lag: 1024}}
 }
 

@@ -15,7 +15,7 @@ func withTopology() telemetry.Facts {
 	data := service("")
 	data.Instance.Membership = &model.Membership{Needs: model.NeedsRestart, Connected: []int{1, 2}}
 	data.Instance.Detail = &model.Detail{Node: &model.NodeDetail{Arbitrator: new(0), MemoryUsed: 3, MemoryTotal: 4}}
-	f.Status.Services = []model.ServiceStatus{data, {Service: model.Service{Slot: "unused"}, Spare: true}}
+	f.Status.Services = []model.ServiceStatus{data, {Slot: "unused", Spare: true}}
 	f.Report.View.Nodes["a1"] = model.NodeView{Status: f.Status, Known: true, Reachable: true}
 	f.Report.State.Accepted.Document.Database.Roles = map[string]model.RoleSpec{"data": {Count: 3}}
 	f.Report.State.Topology = &model.Topology{

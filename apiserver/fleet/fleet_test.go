@@ -24,7 +24,7 @@ func steady() model.Report {
 	for id, role := range map[model.NodeID]model.Role{"a": model.RolePrimary, "b": model.RoleReplica} {
 		r.State.Members[id] = model.Member{ID: id, Name: string(id)}
 		r.View.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{
-			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"},
+			Services: []model.ServiceStatus{{Slot: "db",
 				Instance: model.Instance{Running: true, Healthy: true, Role: role, Writable: id == "a"}}}}}
 	}
 	return r

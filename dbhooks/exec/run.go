@@ -88,9 +88,8 @@ func run(ctx context.Context, program string, arguments, env []string, input []b
 
 // explain converts a program's exit status to a readable error that wraps the matching sentinel.
 func explain(ctx context.Context, err error, over bool, reason string) error {
-	var exit *exec.ExitError
 	code := 0
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		code = exit.ExitCode()
 	}
 	kinds := map[int]error{

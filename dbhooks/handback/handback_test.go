@@ -70,7 +70,7 @@ func TestProgramPathsDoNotDependOnTheReleaseStore(t *testing.T) {
 	if got := p.Program(filepath.Join(pkg, "bin/server")); got != "/usr/bin/server" || p.CopiesRelease {
 		t.Errorf("of a package: got %s", got)
 	}
-	p = Plan{Home: tarball, Request: Request{Destination: filepath.Join(dir, "standalone")}}
+	p = Plan{Home: tarball, Destination: filepath.Join(dir, "standalone")}
 	got := p.Program(filepath.Join(tarball, "bin/server"))
 	if err := errors.Join(p.Run(t.Context()), os.RemoveAll(tarball)); err != nil || read(got) != "program" || filepath.Base(got) != "server" {
 		t.Errorf("of a tarball: got %s, %v", got, err)

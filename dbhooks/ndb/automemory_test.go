@@ -54,7 +54,7 @@ func TestRonDBHostChecks(t *testing.T) {
 			}
 			var l local.Launch
 			if c.running = tc.before != nil; c.running {
-				l = local.Launch{ID: 1, Settings: local.Settings{Parameters: dataParameters(tc.before)}}
+				l = local.Launch{ID: 1, Parameters: dataParameters(tc.before)}
 			}
 			must(t, c.WriteRecord(workdir.LaunchFile, l))
 			c.create("release/bin/ndb_config", fakeNDBConfig)

@@ -20,7 +20,6 @@ import (
 	"ferryman/dbhooks/ndb/internal/option"
 	"ferryman/dbhooks/ndb/internal/product"
 	"ferryman/dbhooks/ndb/internal/workdir"
-	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 
@@ -95,7 +94,7 @@ func newFakeCluster(t *testing.T, p product.Product, id int) *fakeCluster {
 		if !c.running || c.sent("stop v2") > 0 {
 			return local.Process{}, nil
 		}
-		return local.Process{ID: proc.ID{PID: 1 << 30}}, nil // beyond the kernel's limit
+		return local.Process{PID: 1 << 30}, nil // beyond the kernel's limit
 	}
 	// No test may depend on a quick reply.
 	c.Cluster.Cached = map[string]*mgm.Client{c.server.Addr(): {Addrs: []string{c.server.Addr()}, Timeout: time.Minute}}

@@ -54,7 +54,7 @@ func TestHungManagementNode(t *testing.T) {
 			must(t, server.Process.Signal(syscall.SIGSTOP)) // so that its CPU time cannot change
 			_, err = syscall.Wait4(server.Process.Pid, nil, syscall.WUNTRACED, nil)
 			must(t, err)
-			p := local.Process{ID: proc.ID{PID: server.Process.Pid}, Args: []string{m.DefaultsFlag()}}
+			p := local.Process{PID: server.Process.Pid, Args: []string{m.DefaultsFlag()}}
 			if tt.foreign {
 				p.Args = nil
 			}

@@ -48,7 +48,7 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 				if stat, err := proc.ReadStat(server.Process.Pid); err != nil || stat.Exited() {
 					return local.Process{}, nil
 				}
-				return local.Process{ID: proc.ID{PID: server.Process.Pid}, Args: []string{m.DefaultsFlag()}}, nil
+				return local.Process{PID: server.Process.Pid, Args: []string{m.DefaultsFlag()}}, nil
 			}
 			if !tt.neverMet {
 				c.status()

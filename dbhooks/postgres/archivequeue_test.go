@@ -108,7 +108,7 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 	}
 	listed, err := os.ReadFile(p.next.cfg.Dir + "/ferryman-archive-gap")
 	succeed(t, err)
-	for _, segment := range strings.Fields(string(listed)) {
+	for segment := range strings.FieldsSeq(string(listed)) {
 		p.archiveByHand(segment)
 	}
 	p.next.ExpireArchiveTimers()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -177,12 +178,7 @@ func (w *collationWatcher) queryPrimary(ctx context.Context, address string, maj
 // Differs reports whether any library differs from the primary's, even one that nothing uses yet.
 func (w *collationWatcher) Differs() bool {
 	r := w.load()
-	for _, library := range libraries {
-		if r.differs(library) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(libraries, r.differs)
 }
 
 // SetUsers records the result of a survey of the databases. An incomplete survey removes nothing.

@@ -89,7 +89,7 @@ func (m *managed) do(op model.Op, args model.Args) model.Result {
 func (m *managed) command(line string) string {
 	m.t.Helper()
 	var args []any
-	for _, word := range strings.Fields(line) {
+	for word := range strings.FieldsSeq(line) {
 		args = append(args, word)
 	}
 	reply, err := m.admin.Do(m.t.Context(), args...).Result()

@@ -168,7 +168,7 @@ func TestPasswordRotationInUserConfigFiles(t *testing.T) {
 					t.Errorf("the page does not say %q", line)
 				}
 				var args []any
-				for _, word := range strings.Fields(line) {
+				for word := range strings.FieldsSeq(line) {
 					word = strings.Trim(word, "'")
 					word = strings.Replace(strings.Replace(word, "NEW", next, 1), "OLD", old, 1)
 					if word == "name" || word == "default" {

@@ -165,7 +165,7 @@ func NewRedisEngine() (Engine, error) {
 			return nil, fmt.Errorf("%s --version: %w", program, err)
 		}
 		version := "0"
-		for _, f := range strings.Fields(string(out)) {
+		for f := range strings.FieldsSeq(string(out)) {
 			if v, ok := strings.CutPrefix(f, "v="); ok {
 				version = v
 			}

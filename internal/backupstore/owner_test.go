@@ -41,7 +41,7 @@ func TestClaimingARepositoryDependsOnItsOwner(t *testing.T) {
 // Released agents and the archive scripts read this format.
 func TestOwnerRecordFormat(t *testing.T) {
 	store := Dir{Root: t.TempDir()}
-	record := ownerRecord{Owner: Owner{Cluster: "a"}, Engine: "db"}
+	record := ownerRecord{Cluster: "a", Engine: "db"}
 	if err := WriteOwner(t.Context(), store, "", record, true); err != nil {
 		t.Fatal(err)
 	}

@@ -184,6 +184,7 @@ func (r *Repository) CheckOwned(ctx context.Context) error {
 }
 
 func newKey(passphrase string) ([]byte, error) {
+	//lint:ignore SA1019 Debian 12's age command must be able to restore, and has no hybrid keys.
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {
 		return nil, err

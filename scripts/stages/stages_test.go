@@ -56,7 +56,7 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 		if strings.Contains(s.name, "/") || (s.tier == rotating) != (s.covers != "") {
 			t.Errorf("stage %q needs a name without a slash, and covers if it is a rotating stage", s.name)
 		}
-		for _, s.tests = range strings.Fields(s.tests) {
+		for s.tests = range strings.FieldsSeq(s.tests) {
 			if !slices.ContainsFunc(tests, s.includes) {
 				t.Errorf("stage %q: no test matches %s", s.name, s.tests)
 			}
@@ -146,8 +146,8 @@ func TestSelectForCI(t *testing.T) {
 	for name, covers := range map[string]string{
 		"a": "x", "b": "x", "c": "x", "redis": "redis", "redis backups": "redis backup",
 	} {
-		jobs = append(jobs, job{stage: stage{name: name, covers: covers}, files: []string{name + "_test.go"},
-			timing: timing{seconds: int(ciBudget.Seconds()) / 3}})
+		jobs = append(jobs, job{name: name, covers: covers, files: []string{name + "_test.go"},
+			seconds: int(ciBudget.Seconds()) / 3})
 	}
 	for _, c := range []struct {
 		name, failed, changed, want string
@@ -185,7 +185,7 @@ func TestSelectForCI(t *testing.T) {
 
 func TestHistoryKeepsAFailureUntilTheJobPasses(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "cache", "history.json")
-	a, b := job{stage: stage{name: "a"}}, job{stage: stage{name: "b"}}
+	a, b := job{name: "a"}, job{name: "b"}
 	for _, run := range []struct {
 		head    string
 		results []*result
@@ -237,12 +237,12 @@ func TestNamedJobs(t *testing.T) {
 }
 
 func TestQueue(t *testing.T) {
-	light := job{stage: stage{suite: e2e}, timing: timing{100, 10}}
-	heavy := job{stage: stage{suite: e2e, tier: core}, timing: timing{100, 200}}
-	lightCore := job{stage: stage{suite: e2e, tier: core}, timing: timing{100, 10}}
+	light := job{suite: e2e, timing: timing{100, 10}}
+	heavy := job{suite: e2e, tier: core, timing: timing{100, 200}}
+	lightCore := job{suite: e2e, tier: core, timing: timing{100, 10}}
 	unisolated := job{timing: timing{100, 10}}
-	background := job{stage: stage{background: true}, timing: timing{100, 100}}
-	benchmark := job{stage: stage{suite: e2e, tier: manual}, timing: timing{100, 10}}
+	background := job{background: true, timing: timing{100, 100}}
+	benchmark := job{suite: e2e, tier: manual, timing: timing{100, 10}}
 	for _, c := range []struct {
 		name     string
 		jobs     []job
@@ -292,9 +292,9 @@ func TestRunnerLeavesOutOnlyRotatingJobsThatWouldEndLate(t *testing.T) {
 	r := runner{parallel: 1, deadline: time.Hour, logDir: t.TempDir(), out: io.Discard}
 	var ran []string
 	for _, res := range r.run(t.Context(), []job{
-		{stage: stage{name: "core", script: "true", tier: core}, timing: timing{seconds: 7200}},
-		{stage: stage{name: "late", script: "true"}, timing: timing{seconds: 7200}},
-		{stage: stage{name: "short", script: "true"}, timing: timing{seconds: 1}},
+		{name: "core", script: "true", tier: core, seconds: 7200},
+		{name: "late", script: "true", seconds: 7200},
+		{name: "short", script: "true", seconds: 1},
 	}) {
 		ran = append(ran, res.job.name)
 	}

@@ -57,7 +57,7 @@ func (all timings) update(jobs []job, results []*result) {
 			all[r.job.name] = t
 		}
 	}
-	maps.DeleteFunc(all, func(name string, _ timing) bool { return !job{stage: stage{name: name}}.in(jobs) })
+	maps.DeleteFunc(all, func(name string, _ timing) bool { return !job{name: name}.in(jobs) })
 }
 
 func (all timings) String() string {

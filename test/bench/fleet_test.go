@@ -190,7 +190,7 @@ func agedReport(name string) model.Report {
 		}
 		r.State.Members[id] = model.Member{ID: id, Name: string(id)}
 		r.View.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{Outcomes: outcomes[:32],
-			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db", Engine: "postgresql"}, Instance: in}}}}
+			Services: []model.ServiceStatus{{Slot: "db", Engine: "postgresql", Instance: in}}}}
 	}
 	return r
 }

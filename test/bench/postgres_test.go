@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -184,9 +185,7 @@ func (s *writers) failures() map[string]error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := map[string]error{}
-	for addr, err := range s.last {
-		out[addr] = err
-	}
+	maps.Copy(out, s.last)
 	return out
 }
 

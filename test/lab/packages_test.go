@@ -85,7 +85,7 @@ func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[st
 func TestRedisUpgradesFromPackages(t *testing.T) {
 	s := newRedisCluster(t)
 	database := databaseUnit{cluster: s.labCluster, unit: "redis-server", installedCommand: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}
-	p := &packageTest{releaseTest: releaseTest{redisCluster: s, database: database}}
+	p := &packageTest{redisCluster: s, database: database}
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)

@@ -5,6 +5,7 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -89,9 +90,7 @@ func (s labCluster) bootstrapWithWitnesses(t *testing.T) {
 	}
 	s.awaitNthWrite(t, 1)
 	files := map[string]string{}
-	for path, text := range serverFiles {
-		files[path] = text
-	}
+	maps.Copy(files, serverFiles)
 	files["/etc/ferryman/desired.yaml"] = "cluster: orders\ngeneration: 1\nnodes: 1\ndatabase: {engine: exec, failover: {mode: automatic}}\n"
 	s.installAPIServer(t, files)
 	s.run(t, "api", startServer)

@@ -358,7 +358,7 @@ func (p *tarballTest) watchLinks(t *testing.T) {
 func TestRedisUpgradesFromTarballs(t *testing.T) {
 	s := newRedisCluster(t)
 	database := databaseUnit{cluster: s.labCluster, unit: "redis", installedCommand: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}
-	p := &tarballTest{releaseTest: releaseTest{redisCluster: s, database: database}}
+	p := &tarballTest{redisCluster: s, database: database}
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)

@@ -64,7 +64,7 @@ func (c *cluster) addHost(template string) bool {
 	c.created, c.nodes = c.created+1, append(slices.Clip(c.nodes), n)
 	c.servers[n-1] = server{node: n, slot: "db"}
 	c.hosts[n] = host{off: true, agentDown: true, returns: c.now.Add(bootTime),
-		machine: machine{exists: true, template: template, bare: template == noLibrary}}
+		exists: true, template: template, bare: template == noLibrary}
 	return true
 }
 
@@ -83,7 +83,7 @@ func (c *cluster) dismissFormerMembers(before *model.State) {
 		if _, was := before.Members[names[n]]; was && !c.isMember(n) {
 			c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o int) bool { return o == n })
 			h := c.hosts[n].machine
-			c.hosts[n] = host{machine: machine{exists: h.exists, template: h.template, hasSlot: h.hasSlot}}
+			c.hosts[n] = host{exists: h.exists, template: h.template, hasSlot: h.hasSlot}
 			c.servers[n-1] = server{}
 		}
 	}

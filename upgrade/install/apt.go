@@ -152,7 +152,7 @@ func (a Apt) control(ctx context.Context, p model.Package, installed bool) (map[
 
 func (a Apt) needs(ctx context.Context, p model.Package, installed bool) (needs []model.Package, err error) {
 	fields, err := a.control(ctx, p, installed)
-	for _, dep := range strings.Split(fields["Pre-Depends"]+","+fields["Depends"], ",") {
+	for dep := range strings.SplitSeq(fields["Pre-Depends"]+","+fields["Depends"], ",") {
 		if m := debExactly.FindStringSubmatch(strings.TrimSpace(dep)); m != nil {
 			needs = append(needs, model.Package{Name: m[1], Version: m[2]})
 		}

@@ -12,9 +12,9 @@ import (
 
 func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
 	s := model.State{Primary: model.Primary{Node: "n1", Epoch: 1, History: "old"}}
-	stopped := nodestatus.Observation{Instance: model.Instance{Initialised: true, History: "old", Position: 200}}
+	stopped := nodestatus.Observation{Initialised: true, History: "old", Position: 200}
 	for fork, want := range map[uint64]error{100: model.ErrRefused, 200: nil} {
-		promoted := nodestatus.Observation{Instance: model.Instance{Writable: true, History: "new", Position: 300, Fork: fork}}
+		promoted := nodestatus.Observation{Writable: true, History: "new", Position: 300, Fork: fork}
 		if err := checkResumable(s, stopped, promoted, false); !errors.Is(err, want) {
 			t.Errorf("promoted at %d: got %v, want %v", fork, err, want)
 		}
@@ -23,8 +23,8 @@ func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
 
 func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
 	s := model.State{Primary: model.Primary{Node: "n1", Epoch: 1, History: "h"}}
-	primary := nodestatus.Observation{Instance: model.Instance{Initialised: true, History: "h", Position: 200}}
-	restored := nodestatus.Observation{Instance: model.Instance{Initialised: true, RecoveryTarget: "recovery_target_name = 'x'"}}
+	primary := nodestatus.Observation{Initialised: true, History: "h", Position: 200}
+	restored := nodestatus.Observation{Initialised: true, RecoveryTarget: "recovery_target_name = 'x'"}
 	for authoritative, want := range map[bool]error{false: model.ErrRefused, true: nil} {
 		if err := checkResumable(s, restored, primary, authoritative); !errors.Is(err, want) {
 			t.Errorf("authoritative %t: got %v, want %v", authoritative, err, want)
@@ -36,7 +36,7 @@ func TestAuthoritativeReplicaWithUnappliedWALNeedsForce(t *testing.T) {
 	member := model.Member{ID: "n3", Name: "n3"}
 	s := model.State{Members: map[model.NodeID]model.Member{"n3": member}}
 	delayed := nodestatus.Observation{Member: member,
-		Instance: model.Instance{Running: true, Initialised: true, History: "h", Unapplied: true}}
+		Running: true, Initialised: true, History: "h", Unapplied: true}
 	for force, want := range map[bool]error{false: model.ErrRefused, true: nil} {
 		r := model.Request{Node: "n3", Resume: model.Resumption{Authoritative: true, Force: force}}
 		if _, err := resolve(s, []nodestatus.Observation{delayed}, r); !errors.Is(err, want) {
@@ -52,7 +52,7 @@ func TestResumeIgnoresMajorUpgradeReserveUnlessWritable(t *testing.T) {
 		Primary: model.Primary{Node: "n1", Epoch: 2, History: "new"},
 		Major:   &model.MajorUpgrade{Phase: model.MajorReversible, Committed: time.Now(), Reserve: "n3"},
 	}
-	primary := nodestatus.Observation{Member: n1, Instance: model.Instance{Writable: true, History: "new", Epoch: 2, Position: 100}}
+	primary := nodestatus.Observation{Member: n1, Writable: true, History: "new", Epoch: 2, Position: 100}
 	following := model.Instance{Running: true, Initialised: true, History: "old", Position: 900, Reserve: &model.ReserveStatus{}}
 	for name, tt := range map[string]struct {
 		reserve nodestatus.Observation

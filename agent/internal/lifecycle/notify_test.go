@@ -13,7 +13,7 @@ func TestStatusLine(t *testing.T) {
 		Steps:   []model.Step{{ID: 7, Op: model.OpStart, Service: "db"}},
 	}
 	service := func(i model.Instance) []model.ServiceStatus {
-		return []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: i}}
+		return []model.ServiceStatus{{Slot: "db", Instance: i}}
 	}
 	tests := []struct {
 		want   string

@@ -12,8 +12,8 @@ import (
 func TestAddressChangeOfThePrimaryIsChecked(t *testing.T) {
 	now := time.Now()
 	database := func(in model.Instance) model.NodeStatus {
-		svc := model.ServiceStatus{Instance: in, Unit: model.UnitState{Active: in.Version != "the original's"}}
-		svc.Slot = "db"
+		svc := model.ServiceStatus{Instance: in, Unit: model.UnitState{Active: in.Version != "the original's"},
+			Slot: "db"}
 		return model.NodeStatus{Services: []model.ServiceStatus{svc}}
 	}
 	for _, c := range []struct {

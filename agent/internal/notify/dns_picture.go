@@ -126,8 +126,8 @@ type draft struct {
 // draft turns p into records, given the result of resolving each of its nodes. The nodes in listed
 // are in the members' name already, and stay there while they wait for a new certificate.
 func (p *picture) draft(resolved []resolution, listed map[model.NodeID]time.Time) draft {
-	d := draft{withheld: map[model.NodeID]string{}, DNSUpdate: DNSUpdate{Event: "dns", Cluster: p.cluster, Epoch: p.epoch,
-		Term: p.term, TTL: uint32(p.policy.Lifetime().Seconds()), Records: []DNSRecord{}, Nodes: []DNSNode{}}}
+	d := draft{withheld: map[model.NodeID]string{}, Event: "dns", Cluster: p.cluster, Epoch: p.epoch,
+		Term: p.term, TTL: uint32(p.policy.Lifetime().Seconds()), Records: []DNSRecord{}, Nodes: []DNSNode{}}
 	all, poolers := DNSRecord{Name: p.policy.Members}, DNSRecord{Name: p.policy.Pooler}
 	for i, n := range p.nodes {
 		found := resolved[i]

@@ -22,11 +22,10 @@ type cluster struct {
 }
 
 func newCluster(engine, tier string) *cluster {
-	c := &cluster{view: model.View{Nodes: map[model.NodeID]model.NodeView{}}, State: model.State{
+	c := &cluster{view: model.View{Nodes: map[model.NodeID]model.NodeView{}},
 		Accepted: &model.Accepted{At: time.Now(), Document: model.Document{DNS: model.DNSPolicy{Primary: "p.test", Members: "m.test"}}},
 		Members:  map[model.NodeID]model.Member{"w": {ID: "w", Name: "w", Witness: true}},
-		Primary:  model.Primary{Node: "n1", Slot: "db", Epoch: 1},
-	}}
+		Primary:  model.Primary{Node: "n1", Slot: "db", Epoch: 1}}
 	for i := 1; i <= 3; i++ {
 		id := model.NodeID(fmt.Sprint("n", i))
 		svc := model.Service{Slot: "db", Engine: engine, Tier: tier, Address: fmt.Sprintf("192.0.2.%d:5432", i)}

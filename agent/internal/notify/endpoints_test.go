@@ -68,7 +68,7 @@ func TestProberMarksUnreachableInstances(t *testing.T) {
 	r := &prober{dial: func(_ context.Context, address string) bool { return up[address] }, up: map[string]bool{}}
 	empty := false
 	r.observe = func(context.Context, string) nodestatus.Observation {
-		return nodestatus.Observation{Instance: model.Instance{Initialised: !empty}}
+		return nodestatus.Observation{Initialised: !empty}
 	}
 	r.probeDatabase = func(context.Context, string) error { return model.ErrUnsupported }
 	at := func(address string, away bool) sentinel.Instance {
@@ -102,7 +102,7 @@ func TestProberMarksUnreachableInstances(t *testing.T) {
 func TestReplicaGetsABareConnectionOnlyAsALastResort(t *testing.T) {
 	t.Parallel()
 	down, secure := errors.New("down"), &model.TLSStatus{Ends: time.Now()}
-	running := nodestatus.Observation{Instance: model.Instance{Initialised: true, Running: true, TLS: secure}}
+	running := nodestatus.Observation{Initialised: true, Running: true, TLS: secure}
 	for name, tt := range map[string]struct {
 		engine         error
 		seen           nodestatus.Observation

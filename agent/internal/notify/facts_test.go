@@ -54,7 +54,7 @@ func TestMajorUpgradeLooksLikeASwitchover(t *testing.T) {
 		s := model.State{Primary: tt.primary, Events: tt.events,
 			Major: &model.MajorUpgrade{Phase: tt.phase, Source: "n1", Epoch: before.Epoch, Fenced: time.Unix(1, 0)}}
 		f, ok := serviceFacts(s, tt.node, model.ServiceStatus{
-			Service: model.Service{Slot: "db"}, Traits: model.Traits{Primaries: 1}, Instance: tt.in,
+			Slot: "db", Traits: model.Traits{Primaries: 1}, Instance: tt.in,
 		})
 		got, event := waits, f.Moved
 		if f.Epoch == before.Epoch { // to a hook, the switchover was aborted
@@ -115,7 +115,7 @@ func TestRestartInPlaceLooksLikeASwitchover(t *testing.T) {
 	} {
 		s := model.State{Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3, History: "h"},
 			Steps: []model.Step{{Op: model.OpStop, Node: "n1", Service: "db", Rule: tt.rule, Outcome: tt.outcome}}}
-		f, _ := serviceFacts(s, "n1", model.ServiceStatus{Service: model.Service{Slot: "db"}, Traits: model.Traits{Primaries: 1},
+		f, _ := serviceFacts(s, "n1", model.ServiceStatus{Slot: "db", Traits: model.Traits{Primaries: 1},
 			Instance: model.Instance{Running: true, Version: "15", Writable: tt.writable}})
 		if f.HandsOver != tt.handsOver || f.Reopening != tt.reopening {
 			t.Errorf("%s: got %+v", name, f)

@@ -22,7 +22,7 @@ type writablePrimary struct{}
 func (writablePrimary) Changed(uint64) <-chan struct{} { return nil }
 
 func (writablePrimary) Status() model.NodeStatus {
-	return model.NodeStatus{Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Traits: model.Traits{Primaries: 1},
+	return model.NodeStatus{Services: []model.ServiceStatus{{Slot: "db", Traits: model.Traits{Primaries: 1},
 		Instance: model.Instance{Running: true, Version: "15", Writable: true}}}}
 }
 

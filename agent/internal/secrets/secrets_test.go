@@ -234,7 +234,7 @@ func TestRotationWaitsForTheRestartOfEachService(t *testing.T) {
 	for _, name := range all {
 		c.nodes[name].Password = func() (string, error) { return "", errors.New("a data host has no password") }
 		c.nodes[name].Services = func() []model.ServiceStatus {
-			return []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: model.Instance{TLS: loaded[name]}}}
+			return []model.ServiceStatus{{Slot: "db", Instance: model.Instance{TLS: loaded[name]}}}
 		}
 	}
 	restart := func(names ...string) {

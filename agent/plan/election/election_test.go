@@ -19,7 +19,7 @@ func replica(name string, offset uint64, edits ...func(*Node)) Node {
 }
 
 func at(offset uint64) ancestry.Rank {
-	return ancestry.Rank{HasData: true, Place: model.Place{History: "h", Position: offset}, Order: 2}
+	return ancestry.Rank{HasData: true, History: "h", Position: offset, Order: 2}
 }
 
 func excluded(n *Node)     { n.Candidate, n.Excluded = false, true }

@@ -61,7 +61,7 @@ func unaccepted(consent model.Consent, costs []model.Cost) (text string, kinds [
 
 // Request judges r. It is a pure function.
 func Request(s model.State, v model.View, now time.Time, r model.Request) Verdict {
-	t := &trial{Verdict: Verdict{request: r}, report: model.Report{State: s, View: v, Time: now}}
+	t := &trial{request: r, report: model.Report{State: s, View: v, Time: now}}
 	after, err := apply(t.report, r)
 	switch check := checks[r.Kind]; {
 	case r.Kind == model.RequestFailover:

@@ -8,7 +8,7 @@ import (
 
 func TestRankComparesHistoriesAndPositions(t *testing.T) {
 	rank := func(history string, position uint64, order int) Rank {
-		return Rank{HasData: true, Place: model.Place{History: history, Position: position}, Order: order}
+		return Rank{HasData: true, History: history, Position: position, Order: order}
 	}
 	older, unrecorded, renumbered := rank("older", 50, 1), rank("unrecorded", 15, 0), rank("h", 20, 2)
 	renumbered.Renumbered = true

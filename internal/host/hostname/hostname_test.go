@@ -37,7 +37,7 @@ type fakeDNS struct{ atomic.Pointer[answer] }
 func (d *fakeDNS) ask(context.Context, string) (ips []netip.Addr, _ error) {
 	a := d.Load()
 	time.Sleep(a.after)
-	for _, ip := range strings.Fields(a.ips) {
+	for ip := range strings.FieldsSeq(a.ips) {
 		ips = append(ips, netip.MustParseAddr(ip))
 	}
 	return ips, a.err

@@ -95,7 +95,7 @@ const identities = `{"identities": [{"name": "test", "credentials": [{"accessKey
 // also names sockets in /tmp after them, which must differ from those of other servers.
 func (s *Server) choosePorts(ip string) map[string]string {
 	ports := map[string]string{}
-	for _, flag := range strings.Fields(`master.port master.port.grpc volume.port volume.port.grpc
+	for flag := range strings.FieldsSeq(`master.port master.port.grpc volume.port volume.port.grpc
 		filer.port filer.port.grpc s3.port s3.port.grpc s3.port.https`) {
 		listener, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
 		s.must(err)

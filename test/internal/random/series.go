@@ -69,7 +69,7 @@ func (s Series) runSeed(t *testing.T, options Options) {
 		}
 	}
 	if s.Last != "" {
-		run(step{Action: Action{Name: s.Last}})
+		run(step{Name: s.Last})
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 func TestCrashRestartsIgnoreCleanShutdowns(t *testing.T) {
 	t.Parallel()
-	svc := model.ServiceStatus{Service: model.Service{Slot: "db"}, Traits: model.Traits{FenceStops: true}}
+	svc := model.ServiceStatus{Slot: "db", Traits: model.Traits{FenceStops: true}}
 	for name, tt := range map[string]struct {
 		exit   model.ProcessExit
 		reason string
@@ -33,7 +33,7 @@ func TestCrashRestartsIgnoreCleanShutdowns(t *testing.T) {
 
 func TestRepeatedStartsAreACrashLoopWithoutAnExitStatus(t *testing.T) {
 	t.Parallel()
-	svc := model.ServiceStatus{Service: model.Service{Slot: "db"}, Traits: model.Traits{FenceStops: true}}
+	svc := model.ServiceStatus{Slot: "db", Traits: model.Traits{FenceStops: true}}
 	for name, tt := range map[string]struct {
 		apart   time.Duration
 		between model.Op

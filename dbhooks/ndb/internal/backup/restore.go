@@ -77,7 +77,7 @@ type load struct {
 }
 
 func (d *Restorer) NewLoad(ctx context.Context, job dbhooks.BackupJob) (*load, error) {
-	l := &load{loader: loader{Service: d.Service, job: job}}
+	l := &load{Service: d.Service, job: job}
 	var err error
 	if l.v, err = d.PlacedSnapshot(); err != nil {
 		return nil, err

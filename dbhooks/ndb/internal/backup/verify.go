@@ -109,7 +109,7 @@ func (d *Restorer) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 		return fmt.Errorf("%w; or set backups.verifyEvery to never", err)
 	}
 	own := configini.Params(model.ParametersOf(job.Parameters, product.RoleData))
-	s := scratchCluster{loader: loader{Service: d.Service, job: job}, scratchPlan: PlanScratch(d.Product, own)}
+	s := scratchCluster{Service: d.Service, job: job, scratchPlan: PlanScratch(d.Product, own)}
 	memory := max(backup.memoryToLoad(), files.SizeOf(job.Dir)) + 64<<20
 	if _, free := d.Memory.HostMemory(os.Getpid()); memory+s.overhead > free*3/4 {
 		remedy := s.withoutTest

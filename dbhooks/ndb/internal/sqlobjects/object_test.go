@@ -57,7 +57,7 @@ func TestDifferences(t *testing.T) {
 }
 
 func TestFailureOmitsPasswordHash(t *testing.T) {
-	failed := task{Object: Object{Kind: Account, Name: "app"}, err: &mysql.MySQLError{Number: 1064, Message: "near '0x2441'"}}
+	failed := task{Kind: Account, Name: "app", err: &mysql.MySQLError{Number: 1064, Message: "near '0x2441'"}}
 	if got := failed.failure().Error(); strings.Contains(got, "0x2441") || !strings.Contains(got, "1064") {
 		t.Errorf("got %q", got)
 	}

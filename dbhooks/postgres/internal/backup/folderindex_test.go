@@ -8,13 +8,12 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/internal/backupstore"
-	"ferryman/model"
 )
 
 func TestNewProcessListsOnlyUnindexedFolders(t *testing.T) {
 	t.Parallel()
 	const folders = 10 * recheckedFolders
-	r := dbhooks.Repository{Repository: model.Repository{Path: t.TempDir(), Name: "shop"}}
+	r := dbhooks.Repository{Path: t.TempDir(), Name: "shop"}
 	d, archive := pgbackrest.Database{ID: 1, SystemID: 7, Version: "15"}, newCountingArchive(folders)
 	newProcess := func() *Manager {
 		return &Manager{openStore: func(dbhooks.Repository) (backupstore.Store, func(), error) {

@@ -103,7 +103,7 @@ func TestStandbyListsOnlyFromItsLastBackup(t *testing.T) {
 		a.backups = append(a.backups, b)
 	}
 	// The third backup is on an abandoned part of timeline 1, and the fourth is ahead.
-	own := wal.Lineage{Position: wal.Position{System: "7", Timeline: 2, LSN: 98 << 32},
+	own := wal.Lineage{System: "7", Timeline: 2, LSN: 98 << 32,
 		Ancestors: []wal.Branch{{Timeline: 1, End: 95 << 32}}}
 	c := newCountingArchive(100)
 	if got := c.list(t, a.firstFolderFor(own), new(completeFolders)); got != 40 || c.requests != 11 {

@@ -9,7 +9,6 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/backupstore"
 )
 
 func TestOwnerRecordDropsTimelinesThatAStandbyClusterAbandoned(t *testing.T) {
@@ -41,7 +40,7 @@ func TestOwnerRecordDropsTimelinesThatAStandbyClusterAbandoned(t *testing.T) {
 
 func TestForeignOwnerOfSecondRepositoryGivesNoAdviceToDemote(t *testing.T) {
 	job := dbhooks.BackupJob{Repository: dbhooks.Repository{Cluster: "west"}, Second: true}
-	owner := Owner{Owner: backupstore.Owner{Cluster: "east", Replaced: "west"}}
+	owner := Owner{Cluster: "east", Replaced: "west"}
 	if err := checkOwner(job, owner); err == nil || strings.Contains(err.Error(), "demote") {
 		t.Errorf("got %v, want a refusal without advice to demote", err)
 	}

@@ -28,7 +28,7 @@ func testArchive(segments map[uint32][][2]uint64, histories map[uint32]string, b
 	}
 	for _, b := range backups {
 		start := wal.LSN(b[1]*testSegment + 40)
-		a.backups = append(a.backups, BaseBackup{Backup: pgbackrest.Backup{Label: fmt.Sprint(b[1])},
+		a.backups = append(a.backups, BaseBackup{Label: fmt.Sprint(b[1]),
 			Timeline: uint32(b[0]), Start: start, stop: start + 200})
 	}
 	return a

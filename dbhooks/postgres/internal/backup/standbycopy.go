@@ -236,7 +236,7 @@ func (p RecoveryPlan) endsWithOwnWAL() bool {
 // spanAlone returns the span of a standby's backup whose last segment is not in the archive.
 func (a *walArchive) spanAlone(line Lineage, b BaseBackup) Span {
 	s := Span{walArchive: a, Line: line, Backups: []BaseBackup{b}, last: a.number(b.Start), Alone: true, idle: true,
-		SegmentSummary: wal.SegmentSummary{LastRecord: b.Start, LastCommit: b.Standby.LastCommit}}
+		LastRecord: b.Start, LastCommit: b.Standby.LastCommit}
 	if a.hasLater(line, s.last) {
 		s.Gap = "WAL segment " + s.name(s.last) + " is missing from the archive"
 	}

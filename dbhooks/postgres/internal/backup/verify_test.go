@@ -15,8 +15,8 @@ func TestFailedCheckCountsAsDamageOnlyWithCorruptionMessage(t *testing.T) {
 		"heap table \"postgres.public.kv\", block 0, offset 1:\n    xmin 9 precedes relfrozenxid": true,
 		"btree index \"postgres.public.kv_pkey\":\n    ERROR:  item order invariant violated":     true,
 		"btree index \"postgres.public.kv_pkey\":\n    ERROR:  out of memory":                     false,
-		`ERROR:  out of shared memory`: false,
-		`ERROR:  could not access file "$libdir/postgis-3": No such file or directory`: false,
+		`ERROR:  out of shared memory`:                                                            false,
+		`ERROR:  could not access file "$libdir/postgis-3": No such file or directory`:            false,
 		"": false, // killed
 	} {
 		if err := checkFailure("check", errors.New("exit status 1"), output); errors.Is(err, dbhooks.ErrDamagedBackup) != want {

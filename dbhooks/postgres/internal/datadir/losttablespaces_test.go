@@ -68,7 +68,7 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 		root := t.TempDir()
 		d, data, dir := &Dir{cfg: dbhooks.Config{Dir: root}}, root+"/data", root+"/"+testVersionDir
 		plant(t, root, "data/PG_VERSION")
-		for _, event := range strings.Fields("create restart check " + events) {
+		for event := range strings.FieldsSeq("create restart check " + events) {
 			awaitLaterBirthTime(t)
 			var err error
 			switch event {
@@ -80,7 +80,7 @@ func TestTablespaceOfARunningServer(t *testing.T) {
 				err = fsutil.RemoveFiles(data, "postmaster.pid")
 				plant(t, data, "postmaster.pid")
 			case "crash":
-				_ = d.AdmitStart(State{Marker: dbhooks.Marker{From: "n1:5432"}})
+				_ = d.AdmitStart(State{From: "n1:5432"})
 			case "primary-crash":
 				_ = d.AdmitStart(State{})
 			case "pause":

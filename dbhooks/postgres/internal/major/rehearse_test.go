@@ -64,7 +64,7 @@ func TestTooFewHugePages(t *testing.T) {
 		"not of the default size":     {"on", "1048576", 0, 0, 0},
 	} {
 		settings := map[string]string{"huge_pages": test.mode, "huge_page_size": test.size, "shared_memory_size_in_huge_pages": "110"}
-		trial := trial{survey: survey{HugePages: 100}}
+		trial := trial{HugePages: 100}
 		trial.checkHugePages(func(name string) string { return settings[name] }, test.has)
 		if found := trial.found; len(found.Blockers) != test.blockers || len(found.Risks) != test.risks {
 			t.Errorf("%s: got the blockers %q and the risks %q", name, found.Blockers, found.Risks)

@@ -124,7 +124,7 @@ func (a Archive) Fetch(ctx context.Context, segment, to string) error {
 		return err
 	}
 	var m []string
-	for _, name := range strings.Fields(listing.String()) {
+	for name := range strings.FieldsSeq(listing.String()) {
 		if found := segmentFile.FindStringSubmatch(name); found != nil {
 			m = found
 		}

@@ -80,7 +80,7 @@ func (l *link) fetchOne(target string) (err error) {
 		return err
 	}
 	began := time.Now()
-	for _, seconds := range strings.Fields(l.settings["retry_delays"] + " 0") {
+	for seconds := range strings.FieldsSeq(l.settings["retry_delays"] + " 0") {
 		err = warn(l.run(0, nil, "archive-get", l.file, target))
 		delay, _ := time.ParseDuration(seconds + "s")
 		// pgBackRest retries S3 for minutes by itself.

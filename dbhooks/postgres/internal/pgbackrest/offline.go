@@ -81,7 +81,7 @@ func (a Archive) Remove(ctx context.Context, from, to string, progress func()) e
 		case first < folder && folder < last:
 			err = remove(folder)
 		}
-		for _, name := range strings.Fields(listing.String()) {
+		for name := range strings.FieldsSeq(listing.String()) {
 			if err == nil && from <= name && name < to {
 				err = remove(folder + "/" + name)
 			}

@@ -291,8 +291,7 @@ func divergencePoint(s *session.Source, own wal.Lineage) (wal.LSN, error) {
 	if end, ok := s.Lineage.EndOf(own.History()); ok {
 		return end, nil
 	}
-	for i := len(own.Ancestors) - 1; i >= 0; i-- {
-		b := own.Ancestors[i]
+	for _, b := range slices.Backward(own.Ancestors) {
 		if end, ok := s.Lineage.EndOf(own.Names.History(own.System, b.Timeline)); ok {
 			return min(end, b.End), nil
 		}

@@ -108,7 +108,7 @@ func databaseCatalogs(major int) []catalogRows {
 		partsOf("pg_opfamily", "pg_amop", "amopfamily"), partsOf("pg_opfamily", "pg_amproc", "amprocfamily"),
 		partsOf("pg_ts_config", "pg_ts_config_map", "mapcfg"),
 	}
-	for _, catalog := range strings.Fields(`pg_am pg_cast pg_collation pg_conversion pg_default_acl pg_event_trigger
+	for catalog := range strings.FieldsSeq(`pg_am pg_cast pg_collation pg_conversion pg_default_acl pg_event_trigger
 		pg_foreign_data_wrapper pg_foreign_server pg_language pg_opclass pg_operator pg_opfamily pg_publication
 		pg_statistic_ext pg_transform pg_ts_config pg_ts_dict pg_ts_parser pg_ts_template pg_user_mapping`) {
 		all = append(all, objectsOf(catalog))

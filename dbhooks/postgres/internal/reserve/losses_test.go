@@ -142,7 +142,7 @@ func TestBoundedTruncatesTheListOfLosses(t *testing.T) {
 }
 
 func TestHasForkedDetectsAppliedWALThatThePrimaryLacks(t *testing.T) {
-	third := wal.Lineage{Position: wal.Position{System: "7", Timeline: 3, LSN: 900},
+	third := wal.Lineage{System: "7", Timeline: 3, LSN: 900,
 		Ancestors: []wal.Branch{{Timeline: 1, End: 100}, {Timeline: 2, End: 200}}}
 	for _, c := range []struct {
 		name, source, history string
@@ -195,8 +195,8 @@ func TestObstacleToCreatingAReserve(t *testing.T) {
 	} {
 		f := forecast{members: 3, to: 17,
 			settings: map[string]string{"wal_level": "replica", "max_replication_slots": "10", "max_wal_senders": "8"},
-			databases: []outlook{{database: database{Name: "shop", Tables: 1}, PLpgSQL: true},
-				{database: database{Name: "empty"}}, {database: database{Name: "model", Template: true, Tables: 1}}}}
+			databases: []outlook{{Name: "shop", Tables: 1, PLpgSQL: true},
+				{Name: "empty"}, {Name: "model", Template: true, Tables: 1}}}
 		change(&f)
 		if got := f.obstacle(); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got %q, want %q", got, want)

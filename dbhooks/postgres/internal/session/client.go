@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -120,8 +121,8 @@ func (c *Client) Query(ctx context.Context, sql string, v any) error {
 	if v == nil {
 		return nil
 	}
-	for i := len(results) - 1; i >= 0; i-- {
-		if rows := results[i].Rows; len(rows) > 0 && len(rows[len(rows)-1]) > 0 {
+	for _, result := range slices.Backward(results) {
+		if rows := result.Rows; len(rows) > 0 && len(rows[len(rows)-1]) > 0 {
 			return json.Unmarshal(rows[len(rows)-1][0], v)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 func TestStandbyWaitsAtTimelineFork(t *testing.T) {
 	t.Parallel()
-	source := wal.Lineage{Position: wal.Position{Timeline: 2, LSN: 200}, Ancestors: []wal.Branch{{Timeline: 1, End: 100}}}
+	source := wal.Lineage{Timeline: 2, LSN: 200, Ancestors: []wal.Branch{{Timeline: 1, End: 100}}}
 	for name, tt := range map[string]struct {
 		in   Info
 		want bool

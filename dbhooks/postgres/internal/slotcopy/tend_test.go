@@ -76,7 +76,7 @@ func TestPlan(t *testing.T) {
 		{"a copy gives way to PostgreSQL's", 17, slotAt(10), slotAt(10, failover), usable, false, "lacks replace"},
 		{"but not while PostgreSQL could make none", 17, slotAt(20), slotAt(10, failover), usable, false, "usable"},
 	} {
-		s := Standby{Info: session.Info{Number: tt.major * 10000}, Epoch: epoch, Protect: !tt.off, Here: tt.here, Primary: tt.primary,
+		s := Standby{Number: tt.major * 10000, Epoch: epoch, Protect: !tt.off, Here: tt.here, Primary: tt.primary,
 			Settings: map[string]string{"wal_level": "logical", "hot_standby_feedback": "on", "max_replication_slots": "10"}}
 		if got := s.plan(maps.Clone(tt.known)).summary(); got != tt.want {
 			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
@@ -127,7 +127,7 @@ func TestPatronisCopyIsTakenOver(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, "patroni.dynamic.json"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := Standby{Info: session.Info{Number: 160000}, Protect: true, Here: slotAt(10), Primary: slotAt(20), Patroni: PatroniSlots(data)}
+	s := Standby{Number: 160000, Protect: true, Here: slotAt(10), Primary: slotAt(20), Patroni: PatroniSlots(data)}
 	if got := s.plan(nil).summary(); got != "advance lacks" {
 		t.Errorf("got %q, want it to be advanced", got)
 	}
@@ -135,7 +135,7 @@ func TestPatronisCopyIsTakenOver(t *testing.T) {
 
 // A server with more slots than max_replication_slots would not start.
 func TestPlanLeavesOutCopiesThatDoNotFit(t *testing.T) {
-	s := Standby{Info: session.Info{Number: 150000}, Protect: true,
+	s := Standby{Number: 150000, Protect: true,
 		Settings: map[string]string{"wal_level": "logical", "hot_standby_feedback": "on", "max_replication_slots": "2"}}
 	for i := range 3 {
 		s.Primary = append(s.Primary, slotAt(10, func(s *replslot.Slot) { s.Name = fmt.Sprint("cdc", i) })...)

@@ -170,7 +170,7 @@ func (m *Manager) askRemote(ctx context.Context, address string, own wal.Lineage
 			"identifier %s instead of %s)",
 			address, s.Lineage.System, own.System)}
 	}
-	answer := remoteServer{remoteLine: remoteLine{Lineage: s.Lineage}, address: address, standby: s.Standby,
+	answer := remoteServer{Lineage: s.Lineage, address: address, standby: s.Standby,
 		sends: true, major: s.Major}
 	if own.LSN > 0 {
 		answer.sends, err = s.HasWALFrom(ctx, own.LSN)
@@ -242,8 +242,8 @@ func (m *Manager) surveyArchive(ctx context.Context, r dbhooks.Repository, own w
 }
 
 func newRemoteLine(system string, timeline uint32, text string) remoteLine {
-	return remoteLine{Lineage: wal.Lineage{Position: wal.Position{System: system, Timeline: timeline},
-		Ancestors: wal.ParseBranches(text)}, text: text}
+	return remoteLine{System: system, Timeline: timeline,
+		Ancestors: wal.ParseBranches(text), text: text}
 }
 
 // readRemoteCatalog returns the archive's newest unbroken WAL, or nil if position own is not on its

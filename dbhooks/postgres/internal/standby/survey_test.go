@@ -13,10 +13,10 @@ import (
 
 func TestChoiceOfARemoteServer(t *testing.T) {
 	t.Parallel()
-	first := wal.Lineage{Position: wal.Position{System: "7", Timeline: 1, LSN: 100}}
-	second := wal.Lineage{Position: wal.Position{System: "7", Timeline: 2, LSN: 300}, Ancestors: []wal.Branch{{Timeline: 1, End: 200}}}
+	first := wal.Lineage{System: "7", Timeline: 1, LSN: 100}
+	second := wal.Lineage{System: "7", Timeline: 2, LSN: 300, Ancestors: []wal.Branch{{Timeline: 1, End: 200}}}
 	primary := func(address string, at wal.Lineage) remoteServer {
-		return remoteServer{remoteLine: remoteLine{Lineage: at}, address: address, sends: true}
+		return remoteServer{Lineage: at, address: address, sends: true}
 	}
 	standby := func(address string, at wal.Lineage) remoteServer {
 		s := primary(address, at)

@@ -161,7 +161,7 @@ func (m *Manager) localPosition(ctx context.Context, data string) (wal.Lineage, 
 		}
 	}
 	c, err := control.Read(data)
-	return wal.Lineage{Position: wal.Position{System: c.System, Timeline: c.Timeline},
+	return wal.Lineage{System: c.System, Timeline: c.Timeline,
 		Ancestors: wal.ReadBranches(data, c.Timeline)}, session.Info{}, err
 }
 

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"ferryman/dbhooks/redis/internal/conf"
-	"ferryman/model"
 )
 
 // The guard and the agent both observe the database, so both write marks.
@@ -20,7 +19,7 @@ func TestNewestMarkWinsAcrossWriters(t *testing.T) {
 	position := uint64(0)
 	for _, l := range []*Log{agent, guard, agent, agent, agent, guard, guard, agent} {
 		position++
-		if err := l.write(mark{Place: model.Place{History: "h", Position: position}, File: "log", Seen: 10, Size: 10}); err != nil {
+		if err := l.write(mark{History: "h", Position: position, File: "log", Seen: 10, Size: 10}); err != nil {
 			t.Fatal(err)
 		}
 		if got := l.marks(); got[0].Position != position || len(got) != int(position) {

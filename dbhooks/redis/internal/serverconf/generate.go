@@ -222,7 +222,7 @@ func addresses(host string, earlier []conf.Directive) []string {
 		}
 	}
 	all := []string{host}
-	for _, address := range strings.Fields(d.Value()) {
+	for address := range strings.FieldsSeq(d.Value()) {
 		plain := strings.TrimPrefix(address, "-") // "-" marks an optional address
 		switch same := strings.Contains(plain, ":") == strings.Contains(ip, ":"); {
 		case same && (plain == ip || plain == host || isWildcard(ip)): // bound already

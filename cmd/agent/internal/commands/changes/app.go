@@ -49,7 +49,7 @@ type appCreator struct {
 }
 
 func appCreateCommand() *cobra.Command {
-	a := appCreator{desiredEditor: desiredEditor{incidental: true}}
+	a := appCreator{incidental: true}
 	var driver string
 	c := &cobra.Command{Use: "create NAME", Short: "Create a PostgreSQL database, its owner and its access rule", Args: cobra.ExactArgs(1),
 		Long: `Create a role and a database with this name, admit the role to that database, and print a

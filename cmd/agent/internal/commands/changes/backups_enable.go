@@ -40,7 +40,7 @@ type backupsEnabler struct {
 
 // BackupsEnableCommand returns the one command under `backups` that changes the desired state.
 func BackupsEnableCommand() *cobra.Command {
-	b := backupsEnabler{desiredEditor: desiredEditor{incidental: true}}
+	b := backupsEnabler{incidental: true}
 	c := &cobra.Command{Use: "enable {DIRECTORY | s3://BUCKET[/PREFIX]}", Short: "Turn backups on, and take and verify the first",
 		Args: cobra.ExactArgs(1),
 		Long: `Create an encryption key, give it to all database hosts, test the repository from each, and add

@@ -23,8 +23,8 @@ func TestOperatorIsHandedTheKey(t *testing.T) {
 		{discarded: true, refused: true}, {discarded: true, inUse: true},
 	} {
 		var out strings.Builder
-		b := backupsEnabler{keyFile: tt.keyFile}
-		b.cmd = BackupsEnableCommand()
+		b := backupsEnabler{keyFile: tt.keyFile,
+			cmd: BackupsEnableCommand()}
 		b.cmd.SetIn(strings.NewReader(""))
 		b.cmd.SetErr(io.Discard)
 		if b.cmd.SetOut(&out); tt.discarded {

@@ -32,7 +32,7 @@ database:
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := clusterCopier{clusterCreator: clusterCreator{name: "dev", engine: "postgresql"}}
+	k := clusterCopier{name: "dev", engine: "postgresql"}
 	derived, err := k.derive(text, doc, model.BackupPolicy{Repository: model.Repository{Path: "/b", Name: "dev"}})
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestCopyWritesWithItsOwnS3Key(t *testing.T) {
 	origin := model.Repository{S3: &model.S3Repository{Bucket: "b"}}
 	for id, want := range map[string]string{"": "set COPY_AWS_ACCESS_KEY_ID", "production": "create another key", "own": "<nil>"} {
 		t.Setenv("COPY_AWS_ACCESS_KEY_ID", id)
-		k := clusterCopier{clusterCreator: clusterCreator{name: "dev"}}
+		k := clusterCopier{name: "dev"}
 		err := k.readSourceSecrets("orders", origin)
 		if err == nil {
 			err = k.checkOwnAccess(origin, "")
@@ -72,7 +72,7 @@ func TestCopyWritesWithItsOwnS3Key(t *testing.T) {
 	}
 	origin.S3.InstanceRole = true
 	for template, refused := range map[string]bool{"": true, "small": true, "reader": false} {
-		k := clusterCopier{clusterCreator: clusterCreator{template: template}}
+		k := clusterCopier{template: template}
 		if err := k.checkOwnAccess(origin, "small"); (err != nil) != refused {
 			t.Errorf("template %q: got %v", template, err)
 		}

@@ -116,7 +116,7 @@ func (k *clusterDeleter) retire(p unattended.Progress) error {
 	if err != nil {
 		return err
 	}
-	b := backupsEnabler{desiredEditor: desiredEditor{Console: k.console(), yes: true}}
+	b := backupsEnabler{Console: k.console(), yes: true}
 	hasNames, isSaved := p.ID != "" && len(doc.DNS.Names()) > 0, false
 	if p.ID == "" {
 		err = errors.New("the cluster has not reported to the api-server")

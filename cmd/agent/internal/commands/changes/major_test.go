@@ -167,7 +167,7 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 		r.State.Accepted = &model.Accepted{Document: model.Document{Generation: 7, Database: model.Database{Version: tt.desired}}}
 		r.State.Rollout.Parts[model.PartDatabase] = model.PartProgress{To: goalOf(7, tt.desired)}
 		r.View.Nodes = map[model.NodeID]model.NodeView{"a": {Status: model.NodeStatus{Services: []model.ServiceStatus{{
-			Service: model.Service{Slot: "db", Engine: "postgresql"}, Traits: model.Traits{MajorUpgrades: true},
+			Slot: "db", Engine: "postgresql", Traits: model.Traits{MajorUpgrades: true},
 			Instance: model.Instance{Version: "15.18"},
 		}}}}}
 		r.State.Quarantined = map[string]model.Quarantine{"digest": {Key: "postgresql/17.11"}}
@@ -187,9 +187,9 @@ func TestScriptsCannotApproveMajorUpgradeImplicitly(t *testing.T) {
 	c.SetIn(strings.NewReader("y\n"))
 	c.SetErr(io.Discard)
 	for name, err := range map[string]error{
-		"no terminal":         (&upgrader{desiredEditor: desiredEditor{cmd: c}}).approveUpgrade(m),
-		"--yes":               (&upgrader{desiredEditor: desiredEditor{cmd: c, yes: true}}).approveUpgrade(m),
-		"upgrade with a risk": (&upgrader{desiredEditor: desiredEditor{cmd: c, yes: true}, approve: 17}).approveUpgrade(risky),
+		"no terminal":         (&upgrader{cmd: c}).approveUpgrade(m),
+		"--yes":               (&upgrader{cmd: c, yes: true}).approveUpgrade(m),
+		"upgrade with a risk": (&upgrader{cmd: c, yes: true, approve: 17}).approveUpgrade(risky),
 	} {
 		checkExit(t, name, err, cli.ExitPending, "nothing has been stopped")
 	}

@@ -13,7 +13,7 @@ func TestRelocationRefusesToLoseUnreplicatedData(t *testing.T) {
 	r.State.Accepted, r.State.Primary = &model.Accepted{}, model.Primary{Node: "a", Slot: "db", Epoch: 1}
 	r.State.Members = map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"}, "b": {ID: "b", Name: "n2"}, "c": {ID: "c", Name: "n3"}}
 	r.View.Nodes = map[model.NodeID]model.NodeView{"a": {Status: model.NodeStatus{Services: []model.ServiceStatus{{
-		Service: model.Service{Slot: "db"}, Instance: model.Instance{Unreplicated: []string{"logical slot cdc"}},
+		Slot: "db", Instance: model.Instance{Unreplicated: []string{"logical slot cdc"}},
 	}}}}}
 	for id, m := range r.State.Members {
 		m.Services = []model.Service{{Slot: "db"}}

@@ -22,7 +22,7 @@ func TestCheckRecoveryNeeded(t *testing.T) {
 		return r
 	}
 	other := func(name string, applied uint64, err error) agent.Other {
-		return agent.Other{Member: model.Member{ID: model.NodeID(name), Name: name}, Voter: true, Applied: applied, Err: err}
+		return agent.Other{ID: model.NodeID(name), Name: name, Voter: true, Applied: applied, Err: err}
 	}
 	gone := errors.New("connection refused")
 	leads := other("n2", 0, nil)

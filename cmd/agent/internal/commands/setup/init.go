@@ -241,7 +241,7 @@ func ensureCA(dir, name string) (*identity.CA, error) {
 		return ca, err
 	}
 	random := make([]byte, 4)
-	rand.Read(random) // never fails since Go 1.24
+	rand.Read(random) // never fails
 	if ca, err = identity.CreateCA(name + "-" + hex.EncodeToString(random)); err != nil {
 		return nil, err
 	}

@@ -31,8 +31,8 @@ func testInheritedPassword(t *testing.T, engineName, folder string) {
 	var u unattendedJoin
 	u.Engine, u.Services = builtin.Resolve(engineName), make([]engine.Installation, 1)
 	u.Services[0].User = self.Username
-	h := unattended.Host{Cluster: "orders", Secrets: &unattended.Secrets{Backups: map[string][]byte{dbhooks.EncryptionKeyFile: []byte("key")}}}
-	h.Files = map[string][]byte{source.EscrowKeyFile: []byte("own")}
+	h := unattended.Host{Cluster: "orders", Secrets: &unattended.Secrets{Backups: map[string][]byte{dbhooks.EncryptionKeyFile: []byte("key")}},
+		Files: map[string][]byte{source.EscrowKeyFile: []byte("own")}}
 	for name, tt := range map[string]struct {
 		policy model.BackupPolicy
 		want   string

@@ -39,7 +39,7 @@ func TestPreviewOfMajorUpgrade(t *testing.T) {
 			Complete: map[model.Part]model.Goal{model.PartDatabase: goal("15.18")},
 		}}
 		r.View.Nodes = map[model.NodeID]model.NodeView{"n1": {Status: model.NodeStatus{Services: []model.ServiceStatus{{
-			Service: model.Service{Slot: "db"}, Traits: model.Traits{MajorUpgrades: true},
+			Slot: "db", Traits: model.Traits{MajorUpgrades: true},
 		}}}}}
 		tt.change(&r.State, &doc)
 		p, err := New(r, doc, nil)

@@ -102,7 +102,7 @@ func TestRedisRefusalsIncludeAdvice(t *testing.T) {
 
 func TestChooseAddress(t *testing.T) {
 	parse := func(list string) (all []netip.Addr) {
-		for _, a := range strings.Fields(list) {
+		for a := range strings.FieldsSeq(list) {
 			all = append(all, netip.MustParseAddr(a))
 		}
 		return all

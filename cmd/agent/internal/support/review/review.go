@@ -103,9 +103,9 @@ func (r *reviewer) members() []model.Member {
 // applications.
 func (r *reviewer) reviewNode(name string, v model.NodeView) {
 	add := func(topic, format, text string) {
-		risk, remedy := render.PrintableLine(text), "see `ferryman status`"
-		if i := strings.LastIndex(risk, "; "); i >= 0 {
-			risk, remedy = risk[:i], risk[i+len("; "):]
+		risk, remedy, found := strings.CutLast(render.PrintableLine(text), "; ")
+		if !found {
+			remedy = "see `ferryman status`"
 		}
 		r.add(topic, remedy, format, name, risk)
 	}

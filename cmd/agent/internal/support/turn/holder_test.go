@@ -128,7 +128,7 @@ func TestHolder(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var log []string
 			var agents []turn.Agent
-			for _, name := range strings.Fields(cmp.Or(tt.clusters, "a")) {
+			for name := range strings.FieldsSeq(cmp.Or(tt.clusters, "a")) {
 				agents = append(agents, newCluster(t, name, &log))
 			}
 			first := agents[0].(*cluster)
