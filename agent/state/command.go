@@ -18,7 +18,7 @@ import (
 // change that older agents could not read or would apply differently. A feature may be used only
 // once model.State.Format has reached its format, which the planner raises when all agents
 // support it.
-const Format uint32 = 7
+const Format uint32 = 8
 
 // Command is one Raft log entry. It is applied atomically.
 type Command struct {

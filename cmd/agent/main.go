@@ -13,7 +13,7 @@ import (
 
 // version ends in -pre except in a release. packaging/version reads this line, and packaging/build
 // overrides the value through the linker.
-var version = "0.7.0-pre"
+var version = "0.8.0-pre"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
