@@ -33,7 +33,7 @@ var (
 	// ErrCopy means that the data directory is a copy of a member's. It must not be used again.
 	ErrCopy = membership.ErrCopy
 	// ErrOldAgents means that other members must be upgraded or stopped first.
-	ErrOldAgents = errors.New("this agent cannot run beside the agents older than 0.6.0")
+	ErrOldAgents = errors.New("this agent cannot run beside the agents older than 0.7.0")
 )
 
 // Agent is an agent that has not been started.

@@ -16,7 +16,7 @@ import (
 	"ferryman/model"
 )
 
-// An agent older than 0.6.0 would stop when this one raises the state's format, and its database
+// An agent older than 0.7.0 would stop when this one raises the state's format, and its database
 // might be fenced. So this agent gives way, and a rollout that has installed it rolls back.
 
 const (
@@ -27,7 +27,7 @@ const (
 )
 
 // checkNoOldAgents returns an error with the upgrade step if a member runs an agent older than
-// 0.6.0. It calls nobody once the format has been raised, because such an agent then stops.
+// 0.7.0. It calls nobody once the format has been raised, because such an agent then stops.
 func (n *node) checkNoOldAgents(ctx context.Context) error {
 	known := membership.ReadContacts(n.cfg.DataDir)
 	if known.Format >= model.OldestFormat || len(known.Members) == 0 || n.deps.Network != nil {
@@ -61,7 +61,7 @@ func (n *node) checkNoOldAgents(ctx context.Context) error {
 		return nil
 	}
 	slices.Sort(old)
-	return fmt.Errorf("%w on %s; upgrade all agents to 0.6.0 first, or stop them all, install this "+
+	return fmt.Errorf("%w on %s; upgrade all agents to 0.7.0 first, or stop them all, install this "+
 		"version on every host, and start them", ErrOldAgents, strings.Join(old, ", "))
 }
 

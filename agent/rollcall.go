@@ -25,11 +25,6 @@ const (
 
 	listenEvery = 3 * time.Second
 	answerAfter = 20 * time.Second
-	// backdating makes the heartbeat look due during a roll call, with a margin for clock skew. An
-	// agent before 0.7.0 knows no roll calls, and would otherwise never write.
-	backdating = renewAfter + 15*time.Second
-	// unnamedHost stands for such an agent, whose renewals have no name.
-	unnamedHost = "a host with an agent older than 0.7.0"
 )
 
 // RollCall is what a node without a Raft leader has seen in the first backup repository.
@@ -114,8 +109,6 @@ func (k *heartbeatKeeper) listen(ctx context.Context, s model.State, b *model.Ba
 	maps.Copy(heard, c.heard)
 	if c.began.IsZero() {
 		c.began = now
-	} else if len(t.Renewals) == 0 && !t.Heartbeat.Equal(c.last.Heartbeat) {
-		heard[unnamedHost] = now
 	} else {
 		for name, at := range t.Renewals {
 			if !at.Equal(c.last.Renewals[name]) {
@@ -143,7 +136,7 @@ func (k *heartbeatKeeper) renewed(t backupstore.Tenure, damaged []string) backup
 	now := time.Now().UTC()
 	next := backupstore.Tenure{Cluster: t.Cluster, Heartbeat: now, Damaged: damaged, Renewals: map[string]time.Time{}}
 	if isCalled(t) {
-		next.RollCall, next.Heartbeat = t.RollCall, now.Add(-backdating)
+		next.RollCall = t.RollCall
 		maps.Copy(next.Renewals, t.Renewals)
 	}
 	next.Renewals[k.Node] = now

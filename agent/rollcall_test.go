@@ -5,8 +5,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"ferryman/internal/backupstore"
 )
 
 // The survivor's own renewals keep the heartbeat recent, so without a roll call no other node
@@ -19,17 +17,6 @@ func TestRollCallFindsAPartitionedHost(t *testing.T) {
 		survivor.Node, other.Node = "n1", "n2"
 		survivor.own()
 		var call rollCall
-		olderAgent := func() { // as in 0.6.0
-			store := backupstore.Dir{Root: path}
-			folder := survivor.state.BackupSet(false).Policy.Repository.Name
-			old, err := backupstore.ReadTenure(t.Context(), store, folder)
-			if err == nil && time.Since(old.Heartbeat).Abs() >= renewAfter {
-				err = backupstore.WriteHeartbeat(t.Context(), store, folder, backupstore.Tenure{Cluster: old.Cluster, Heartbeat: time.Now()})
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
 		watch := func(want []string, running ...func()) {
 			t.Helper()
 			for passed := time.Duration(0); passed <= Silence+listenEvery; passed += listenEvery {
@@ -50,10 +37,6 @@ func TestRollCallFindsAPartitionedHost(t *testing.T) {
 		}
 		watch([]string{"n2"}, survivor.beat, other.beat)
 		watch([]string{"n2"}, survivor.beat, other.beat)
-		watch(nil, survivor.beat)
-		for range 3 {
-			watch([]string{unnamedHost}, survivor.beat, olderAgent)
-		}
 		watch(nil, survivor.beat)
 	})
 }

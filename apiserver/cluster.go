@@ -60,9 +60,8 @@ type received struct {
 	outages   []fleet.Outage
 	reachable map[string]bool // of each member, by name
 
-	// polls reports that the leader lists its hosts regularly, and accounts that the cluster
-	// records its own downtime.
-	polls, accounts bool
+	// polls reports that the leader lists its hosts regularly.
+	polls bool
 	// gap is the beginning of a period without reports that is not in outages yet, because a new
 	// leader is still collecting the nodes' status.
 	gap time.Time
@@ -138,7 +137,7 @@ func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, t
 	next.served = next.summary.Writes.Status == model.WritesAvailable || r.State.Primary.Epoch > 1 ||
 		r.State.Failover != nil
 	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
-	next.polls, next.accounts = r.View.Hosts.Known, r.State.Format >= model.FormatOutages
+	next.polls = r.View.Hosts.Known
 	next.reachable = map[string]bool{}
 	for id, m := range r.State.Members {
 		next.reachable[m.Name] = next.reachable[m.Name] || r.View.Nodes[id].Reachable
@@ -174,8 +173,8 @@ func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge err
 		switch gap := cmp.Or(old.gap, c.unreportedSince(old, now)); {
 		case gap.IsZero():
 		case fleet.IsObserving(r) && next.id == old.id:
-			next.gap, next.accounts = gap, old.accounts
-		case next.id != old.id || !old.accounts || !fleet.AccountsFor(r, gap):
+			next.gap = gap
+		case next.id != old.id || !fleet.AccountsFor(r, gap):
 			next.outages = fleet.RecordGap(next.outages, gap, now)
 		}
 		if next.served = next.served || old.served && next.id == old.id; next.served {

@@ -106,6 +106,7 @@ func TestReportsEventsAndHistorySurviveARestart(t *testing.T) {
 		s.report("orders", unavailable(2, 3, 4))
 		time.Sleep(7 * time.Second)
 		last := healthy(4, 5, 6)
+		last.State.Outages = []model.Outage{{From: time.Now().Add(-7 * time.Second), To: time.Now(), Status: model.WritesUnavailable}}
 		s.report("orders", last)
 		before := view[fleet.History](s, "/orders/history")
 		if o := before.Outages; len(before.Samples) != 2 || before.Samples[0].LagBytes["n2"] != 100 ||
@@ -177,26 +178,21 @@ func TestStoredReportIsStaleUntilItsLeaderIsHeard(t *testing.T) {
 func TestTimeWithoutReportsIsUnknownUnlessTheClusterAccountsForIt(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		format    uint32
 		orEarlier bool
 		want      string
 	}{
-		{model.OldestFormat, false, "unknown 3m0s"},
-		{model.FormatOutages, false, "unavailable 1m0s"},
-		{model.FormatOutages, true, "unknown 2m0s, unavailable 1m0s"},
+		{false, "unavailable 1m0s"},
+		{true, "unknown 2m0s, unavailable 1m0s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, r := newSite(t, "orders"), healthy()
-			r.State.Format = tt.format
 			s.report("orders", r)
 			time.Sleep(3 * time.Minute)
 			r.Time = time.Now()
 			observing := r
 			observing.Writes, observing.Decision.Waits = model.Writes{Status: model.WritesUnknown}, []model.Wait{{Code: "observing"}}
 			s.report("orders", observing)
-			if tt.format >= model.FormatOutages {
-				r.State.Outages = []model.Outage{{From: r.Time.Add(-time.Minute), To: r.Time, Status: model.WritesUnavailable, OrEarlier: tt.orEarlier}}
-			}
+			r.State.Outages = []model.Outage{{From: r.Time.Add(-time.Minute), To: r.Time, Status: model.WritesUnavailable, OrEarlier: tt.orEarlier}}
 			s.report("orders", r)
 			var got []string
 			for _, o := range view[fleet.History](s, "/orders/history").Outages {

@@ -14,13 +14,9 @@ const FormatSlots = 6
 // are known. It requires FormatSlots.
 const TransitionSlots TransitionKind = "slots"
 
-// ProtectsLogicalSlots returns Database.ProtectLogicalSlots, or its default in the state's format.
+// ProtectsLogicalSlots returns Database.ProtectLogicalSlots, which is on by default.
 func (s State) ProtectsLogicalSlots() bool {
-	if s.Accepted == nil {
-		return false
-	}
-	db := s.Accepted.Document.Database
-	return db.AsksForSlotProtection() || s.Format >= FormatSafeDefaults && !db.DeclinesSlotProtection()
+	return s.Accepted != nil && !s.Accepted.Document.Database.DeclinesSlotProtection()
 }
 
 // AsksForSlotProtection reports whether ProtectLogicalSlots is explicitly true.

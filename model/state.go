@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// OldestFormat is the oldest state format in which a cluster is managed, that of 0.6.0. The names
+// OldestFormat is the oldest state format in which a cluster is managed, that of 0.7.0. The names
 // of the formats up to it are only for state.Apply, which replays the Raft logs of all releases.
-const OldestFormat = 6
+const OldestFormat = 7
 
-// Outdated reports whether a release before 0.6.0 has left s, and its format has yet to be raised.
+// Outdated reports whether a release before 0.7.0 has left s, and its format has yet to be raised.
 func (s State) Outdated() bool { return 0 < s.Format && s.Format < OldestFormat }
 
 // FormatOperations is the first state format with the current rules for admitting operations and

@@ -239,7 +239,7 @@ func (a *active) quit(ctx context.Context) error {
 func (a *active) status() Status {
 	s := a.now()
 	st := Status{PID: a.pid, Version: a.Version, Spec: a.Spec.digest(), Epoch: s.Epoch, Armed: s.Armed,
-		Deadline: s.Deadline, Fenced: s.Fenced, InPlace: true}
+		Deadline: s.Deadline, Fenced: s.Fenced}
 	if a.pair != nil {
 		st.Standby = a.pair.heardLately()
 	}

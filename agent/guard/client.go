@@ -66,12 +66,12 @@ func (c *Client) Check(ctx context.Context) (Status, error) { return c.call(ctx,
 // epoch the deadline never moves back. After a nil return, the deadline survives the loss of any
 // guard process. After a fence at this epoch, Arm fails until Disarm is called.
 func (c *Client) Arm(ctx context.Context, epoch uint64, deadline time.Duration) (Status, error) {
-	return c.call(ctx, request{Op: opArm, Epoch: epoch, Deadline: deadline, Tells: true})
+	return c.call(ctx, request{Op: opArm, Epoch: epoch, Deadline: deadline})
 }
 
 // SetDeadline is like Arm, but also moves the deadline back.
 func (c *Client) SetDeadline(ctx context.Context, epoch uint64, deadline time.Duration) (Status, error) {
-	return c.call(ctx, request{Op: opArm, Epoch: epoch, Deadline: deadline, Tells: true, Sent: Boottime()})
+	return c.call(ctx, request{Op: opArm, Epoch: epoch, Deadline: deadline, Sent: Boottime()})
 }
 
 // Give announces a command that can make the database writable at this epoch. A graceful fence

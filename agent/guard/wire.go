@@ -31,7 +31,6 @@ type request struct {
 	Op       string             `json:"op"`
 	Epoch    uint64             `json:"epoch,omitempty"`
 	Deadline time.Duration      `json:"deadline,omitempty"` // arm: nanoseconds of Boottime
-	Tells    bool               `json:"tells,omitempty"`    // arm: always set, because a guard of 0.6.0 only kills without it
 	Sent     time.Duration      `json:"sent,omitempty"`     // arm: set by Client.SetDeadline
 	Program  string             `json:"program,omitempty"`  // replace
 	Args     []string           `json:"args,omitempty"`
@@ -51,8 +50,6 @@ type Status struct {
 	Deadline time.Duration `json:"deadline"`
 	// Fenced is the epoch that was last fenced, until Disarm acknowledges it.
 	Fenced uint64 `json:"fenced"`
-	// InPlace is always set. Without it, an agent of 0.6.0 ignores the errors of Give.
-	InPlace bool `json:"inPlace"`
 	// Standby reports that a standby guard checked on this one within the last second.
 	Standby bool `json:"standby"`
 	// Unbound is why the guard cannot listen on Spec.Sentinel.

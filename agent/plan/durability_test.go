@@ -18,7 +18,7 @@ func withDurability(d model.Durability, wanted, now int, replicas ...string) *si
 	x.document(func(doc *model.Document) {
 		doc.Database.Durability, doc.Database.SyncReplicas = d, wanted
 	})
-	x.s.Primary.SyncReplicas = now
+	x.s.Primary.SyncReplicas, x.s.ManagesSync = now, d != ""
 	for _, name := range []string{"n1", "n2", "n3"} {
 		x.service(name, func(s *model.ServiceStatus) { s.Traits.Ops = append(slices.Clone(s.Traits.Ops), model.OpSync) })
 	}
@@ -61,8 +61,7 @@ func TestLastReplicaLeavesOnlyWithConsent(t *testing.T) {
 		"a second request has accepted that":    {model.DurabilityRequired, model.ConsentTo(model.CostBlockedCommits), false},
 		"the durability has been lowered since": {model.DurabilityLocal, "", false},
 	} {
-		x := withDurability(tt.durability, 1, 1, "n3").format(model.FormatSafeDefaults)
-		x.s.ManagesSync = tt.durability != ""
+		x := withDurability(tt.durability, 1, 1, "n3")
 		x.v.Self = "n1"
 		for _, consent := range []model.Consent{"", tt.again} {
 			var err error
@@ -123,7 +122,8 @@ func TestSynchronousReplicationFollowsTheDurabilitySetting(t *testing.T) {
 		}), "sync-replicas n1 epoch 3 0", ""},
 		{"local: synchronous replication is disabled", withDurability(local, 0, 1, "n2", "n3"), "sync n1 0", ""},
 		{"without a durability setting nothing changes", withDurability("", 0, 1, "n2", "n3"), "", "complete"},
-		{"an engine without synchronous replication is reported", withDurability(required, 1, 0, "n2").service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},
+		{"an engine without synchronous replication is reported", withDurability(required, 1, 0, "n2").service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = nil }).
+			with(func(s *model.State) { s.ManagesSync = false }), "", "durability"},
 	})
 	x := withDurability(required, 2, 2, "n2", "n3").instance("n1", func(in *instance) { in.Writable, in.Role = false, model.RoleReplica })
 	for _, st := range plan.Next(x.s, x.v, t0).Steps {
@@ -189,6 +189,7 @@ func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
 	}
 	with := func(d model.Durability) *sit {
 		x := calm(2).document(func(doc *model.Document) { doc.Database.Durability = d })
+		x.s.ManagesSync = true
 		return x.did(model.OpSync, "n1", set(1)).service("n1", func(s *model.ServiceStatus) {
 			s.Traits.Ops, s.Instance.Unobservable = []model.Op{model.OpSync}, "login refused"
 		})

@@ -142,7 +142,6 @@ func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 		}
 		alone := func(x *sit) *sit { return x.instance("n2", stopReplicating).instance("n3", stopReplicating) }
 		unpolled := func(x *sit) *sit { return x.view("n3", func(v *model.NodeView) { *v = model.NodeView{} }) }
-		format6 := func(x *sit) *sit { x.s.Format = model.FormatSafeDefaults - 1; return x }
 		for _, tt := range []struct {
 			name string
 			x    *sit
@@ -154,7 +153,6 @@ func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 			{"an agent stops while another is down", stopping(watched(3), "n2").silent("n3", time.Second), "removed"},
 			{"a new leader has not polled the other agent", unpolled(stopping(watched(3), "n2")), "kept"},
 			{"the primary is unreachable", stopping(watched(3), "n2").silent("n1", time.Second), "kept"},
-			{"an older agent may not wait for it", format6(stopping(watched(3), "n2", "n3")), "kept"},
 			{"the primary's agent stops without a candidate", hostStays(alone(stopping(watched(3), "n1"))), "removed"},
 			{"the primary's agent stops with a candidate", hostStays(stopping(watched(3), "n1")), "kept"},
 			{"the primary's host stops without a candidate", alone(stopping(watched(3), "n1")), "changed"},

@@ -134,7 +134,7 @@ func recordRetiredHosts(c *facts.Cluster, p *proposal) {
 	for _, h := range facts.RetiredHosts(c) {
 		update(h.Node, h.Kept, false)
 	}
-	if status := c.View.Hosts.Provisioner; status != nil && c.State.Format >= model.FormatSafeDefaults {
+	if status := c.View.Hosts.Provisioner; status != nil {
 		for _, name := range status.Older {
 			if _, recorded := facts.RetiredRecord(c, model.OlderHostID(name)); !recorded {
 				update(model.OlderHostID(name), "it belonged to the cluster that this one has replaced", true)

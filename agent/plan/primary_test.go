@@ -152,7 +152,7 @@ func TestPrimaryRejectsWrites(t *testing.T) {
 		}(), "", "refuses-writes"},
 		{"a replica that would also reject writes is skipped", full(watched(3)).down("n1", time.Hour).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }).
 			view("n3", func(v *model.NodeView) { v.HealthySince = time.Time{} }), "begin-switchover n2", ""},
-		{"no switchover begins if all replicas are in maintenance", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "", "refuses-writes"},
+		{"no switchover begins if all replicas are in maintenance", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "lease", "refuses-writes"},
 		{"no switchover begins just after a failed fence", full(watched(3)).down("n1", time.Hour).failed(model.OpFence, "n1", nil), "", "refuses-writes"},
 	})
 }

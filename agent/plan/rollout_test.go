@@ -385,11 +385,11 @@ func TestNodeUpdate(t *testing.T) {
 		try(t, []row{
 			{"a different agent version begins an agent rollout in an idle cluster", straggler(calm(3), "9"), "carry-agents n4", ""},
 			{"a new node's agent is switched to the cluster's version", gone(calm(3)), "switch n4 ", ""},
-			{"an idle cluster raises the format to the highest that all agents support", knows(calm(3), 8, 7, 7), "raise-format to 7", ""},
-			{"the format is not raised beyond the oldest agent", knows(calm(3), 7, 6, 7), "", ""},
-			{"the format is not raised while a node is unreachable", knows(calm(3), 7, 7, 7).silent("n2", time.Second), "", ""},
-			{"the format is not raised before a different agent version is replaced", knows(straggler(calm(3), "9"), 7, 7, 7), "carry-agents n4", ""},
-			{"the format is not raised while an agent may be rolled back", knows(agent("9"), 7, 7, 7), "switch n2 9", ""},
+			{"an idle cluster raises the format to the highest that all agents support", knows(calm(3), 9, 8, 8), "raise-format to 8", ""},
+			{"the format is not raised beyond the oldest agent", knows(calm(3), 8, 7, 8), "", ""},
+			{"the format is not raised while a node is unreachable", knows(calm(3), 8, 8, 8).silent("n2", time.Second), "", ""},
+			{"the format is not raised before a different agent version is replaced", knows(straggler(calm(3), "9"), 8, 8, 8), "carry-agents n4", ""},
+			{"the format is not raised while an agent may be rolled back", knows(agent("9"), 8, 8, 8), "switch n2 9", ""},
 			{"a finished agent update ends even if the part is halted", func() *sit {
 				x := agent("9").view("n2", func(v *model.NodeView) {
 					v.Status.Agent, v.Status.BootID = model.Target{Version: "9", RestartGeneration: 1}, "b2"

@@ -11,7 +11,7 @@ import (
 // leader knows it after that host has died. Once no host has any, new data are replicated.
 func recordUnreplicated(c *facts.Cluster, p *proposal) {
 	t := c.State.Topology
-	if t == nil || c.State.Format < model.FormatSafeDefaults {
+	if t == nil {
 		return
 	}
 	for _, n := range c.Nodes {

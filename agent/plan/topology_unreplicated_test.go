@@ -36,7 +36,6 @@ func TestTablesAreReplicatedByDefaultOnceNoneIsLocal(t *testing.T) {
 		"no local table":     {running(t), true},
 		"a local table":      {withLocalTable(t), false},
 		"a stopped SQL node": {running(t).stopped("n6"), false},
-		"an older agent":     {running(t).format(model.FormatSafeDefaults-1).silent("n8", time.Second), false},
 		"a new database":     {hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql"), true},
 	} {
 		if tt.x.s.Topology != nil {

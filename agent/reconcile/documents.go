@@ -125,18 +125,9 @@ func (t *term) sourceFailed(text string) {
 // a command, in which case s is out of date. A rejection is committed only if it is new, and at
 // most once per refuseEvery, so that a source cannot flood the Raft log.
 func (t *term) judge(s model.State, now time.Time) bool {
-	if t.pending == nil && t.early != nil && s.Format >= model.FormatSafeDefaults {
-		if state.ChangesBeyondDigest(s, t.early.accepted) {
-			t.pending = t.early
-		}
-		t.early = nil
-	}
 	d := t.pending
 	if d == nil {
 		return false
-	}
-	if d.err == nil && s.Format < model.FormatSafeDefaults && !(t.Files && d.stale(s.Accepted)) {
-		t.early = d
 	}
 	if d.err == nil && s.Accepted != nil && s.Accepted.Digest == d.accepted.Digest &&
 		!t.renewsSignatures(*s.Accepted, d.accepted) && !state.ChangesBeyondDigest(s, d.accepted) {

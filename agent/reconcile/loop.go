@@ -239,7 +239,6 @@ type term struct {
 	results   map[uint64]model.Outcome      // outcomes that are not committed yet
 
 	pending   *document // fetched but not yet accepted or rejected
-	early     *document // the last one, if judged at a format that may have dropped part of it
 	offer     string    // the latest desired state offered from a node's file
 	sourceErr string
 	hostsErr  string

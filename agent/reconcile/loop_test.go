@@ -705,31 +705,6 @@ func TestNewestDesiredStateFileWins(t *testing.T) {
 	}
 }
 
-// Older agents drop `protectLogicalSlots: false`, and the source does not send its file again.
-func TestDeclinedSlotProtectionSurvivesTheNewFormat(t *testing.T) {
-	t.Parallel()
-	parse := func([]byte) (model.Accepted, error) {
-		return model.Accepted{Digest: "2", Document: model.Document{
-			Generation: 2, Nodes: 2, Database: model.Database{ProtectLogicalSlots: new(false)},
-		}}, nil
-	}
-	synctest.Test(t, func(t *testing.T) {
-		commands := bootstrapped()
-		commands[0].Bootstrap.Format = model.FormatSlots
-		g := newGroup(t, append(commands, frozen())...)
-		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
-			c.Parse, c.Source = parse, &fixed{raw: []byte("2")}
-		})
-		defer stop()
-		time.Sleep(20 * time.Second)
-		g.commit(t, state.Command{Transitions: []model.Transition{{Kind: model.TransitionRaiseFormat, Format: model.FormatSafeDefaults}}})
-		synctest.Wait()
-		if s, _ := g.store.State(); s.Accepted == nil || s.ProtectsLogicalSlots() {
-			t.Errorf("got %+v, want the protection declined", s.Accepted)
-		}
-	})
-}
-
 // A desired state without a generation is ordered by its file's modification time, so that a new
 // leader's older file does not revert the cluster.
 func TestOlderDesiredStateFileIsIgnored(t *testing.T) {

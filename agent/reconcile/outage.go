@@ -104,7 +104,7 @@ func writesLastSeen(s model.State, v model.View) (latest time.Time) {
 // finished returns the outages that have ended and are not in s yet. Call it after change. It omits
 // brief periods of unknown availability, such as a restart of the primary's agent.
 func (o *outageTracker) finished(s model.State, now time.Time) (ended []model.Outage) {
-	if s.Format < model.FormatOutages || o.forming {
+	if o.forming {
 		o.periods = nil
 		return nil
 	}

@@ -107,7 +107,7 @@ func newWorld(seed uint64) *world {
 		Bake: model.Duration(2 * time.Second), MinHealthy: model.Duration(time.Second), StepDeadline: model.Duration(40 * time.Second),
 		ProgressDeadline: model.Duration(4 * time.Minute), SwitchoverTimeout: model.Duration(20 * time.Second), WriteBudget: model.Duration(8 * time.Second)}}
 	w.doc.Database.Failover = w.policy
-	w.doc.Database.Pooler.Enabled = seed%5 < 2 && w.kind == kindStops && w.format >= model.FormatSafeDefaults
+	w.doc.Database.Pooler.Enabled = seed%5 < 2 && w.kind == kindStops
 	if w.namedSync {
 		w.doc.Database.Durability = model.DurabilityRequired
 	}

@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"ferryman/model"
@@ -64,13 +63,7 @@ func (c Command) Empty() bool {
 func Encode(s model.State, c Command) ([]byte, error) {
 	if s.Outdated() && (len(c.Transitions) == 0 || c.Transitions[0].Kind != model.TransitionRaiseFormat) {
 		return nil, fmt.Errorf("%w: the cluster state still has format %d; it is upgraded once a quorum of "+
-			"agents runs 0.6.0 or later", model.ErrUnavailable, s.Format)
-	}
-	if s.Format < model.FormatSafeDefaults {
-		c.Outcomes = slices.Clone(c.Outcomes)
-		for i := range c.Outcomes {
-			c.Outcomes[i].Result.LowerBound = false
-		}
+			"agents runs 0.7.0 or later", model.ErrUnavailable, s.Format)
 	}
 	data, err := json.Marshal(c)
 	if err != nil {

@@ -76,8 +76,8 @@ func TestLogicalSlotsAreProtectedUnlessDeclined(t *testing.T) {
 	next.Digest, next.Document.Database.ProtectLogicalSlots = "declined", new(false)
 	next.Document.Generation++
 	s = apply(t, s, command{Accept: &next})
-	if s.ProtectsLogicalSlots() || s.Accepted.Document.Database.ProtectLogicalSlots != nil || state.ChangesBeyondDigest(s, next) {
-		t.Errorf("with older agents: got %+v, want no protection, and the state that they have", s.Accepted.Document.Database)
+	if s.Accepted.Document.Database.ProtectLogicalSlots != nil || state.ChangesBeyondDigest(s, next) {
+		t.Errorf("with older agents: got %+v, want the state that they have", s.Accepted.Document.Database)
 	}
 	if s.Format = model.FormatSafeDefaults; !s.ProtectsLogicalSlots() {
 		t.Error("without the key: slots are not protected")

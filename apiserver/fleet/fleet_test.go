@@ -176,11 +176,12 @@ func describe(outages []Outage) string {
 
 func TestOutages(t *testing.T) {
 	t.Parallel()
-	var outages []Outage
+	var outages, recorded []Outage
 	observe := func(now float64, status model.WriteStatus, code string, since float64, want string) {
 		t.Helper()
 		r := steady()
 		r.Time, r.Writes = at(now), model.Writes{Status: status, Code: code, Since: at(since)}
+		r.State.Outages = recorded
 		if outages = RecordReport(outages, r); describe(outages) != want {
 			t.Fatalf("at %v s: got %q, want %q", now, describe(outages), want)
 		}
@@ -188,7 +189,8 @@ func TestOutages(t *testing.T) {
 	observe(1, model.WritesAvailable, "", 0, "")
 	observe(12, model.WritesUnknown, "unreachable", 10, "unreachable 10-")
 	observe(15, model.WritesUnavailable, "lease-expired", 10, "lease-expired 10-")
-	observe(16, model.WritesUnavailable, "failover", 10, "lease-expired 10-")
+	observe(16, model.WritesUnavailable, "failover", 10, "failover 10-")
+	recorded = []Outage{{From: at(10), To: at(17), Status: model.WritesUnavailable, Code: "lease-expired"}}
 	observe(17, model.WritesAvailable, "", 0, "lease-expired 10-17")
 	observe(20, model.WritesUnavailable, "rejected", 19, "lease-expired 10-17, rejected 19-")
 	outages = RecordGap(outages, at(20), at(200))
@@ -202,7 +204,7 @@ func TestClusterRecordReplacesWhatTheServerInferred(t *testing.T) {
 	t.Parallel()
 	const down, unknown = model.WritesUnavailable, model.WritesUnknown
 	r := steady()
-	r.Time, r.State.Format = at(900), model.FormatOutages
+	r.Time = at(900)
 	r.State.Outages = []Outage{{From: at(20), To: at(30), Status: down, Code: "a"}, {From: at(102), To: at(105), Status: down, Code: "b"}}
 	stored := []Outage{{From: at(1), To: at(2), Status: down, Code: "older"},
 		{From: at(10), To: at(40), Status: unknown, Code: CodeStale}, {From: at(102), Status: unknown, Code: "open"}}

@@ -37,11 +37,10 @@ func RecordGap(outages []Outage, from, to time.Time) []Outage {
 		Reason: "the api-server received no status updates from the cluster"})
 }
 
-// AccountsFor reports whether r lists all downtime from the given time on, provided that the
-// cluster's state had model.FormatOutages by then.
+// AccountsFor reports whether r lists all downtime from the given time on.
 func AccountsFor(r model.Report, from time.Time) bool {
 	all := r.State.Outages
-	return r.State.Format >= model.FormatOutages && !assess.Writes(r).OrEarlier &&
+	return !assess.Writes(r).OrEarlier &&
 		(len(all) < model.KeepOutages || all[0].From.Before(from)) &&
 		!slices.ContainsFunc(all, func(o Outage) bool { return o.OrEarlier && o.To.After(from) })
 }
@@ -52,7 +51,7 @@ func RecordReport(outages []Outage, r model.Report) []Outage {
 	if IsObserving(r) {
 		return outages
 	}
-	if n := len(outages); n > 0 && outages[n-1].To.IsZero() && r.State.Format >= model.FormatOutages {
+	if n := len(outages); n > 0 && outages[n-1].To.IsZero() {
 		outages = outages[:n-1] // it has ended and is in the cluster's record, or is added again
 	}
 	for _, o := range r.State.Outages {

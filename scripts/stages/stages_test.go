@@ -88,15 +88,8 @@ func TestEveryRunCoversEveryEngineAndRelease(t *testing.T) {
 	for _, name := range []string{"UpgradeFromReleaseDuringRollout", "PostgreSQLFromReleaseOnHosts"} {
 		require("release", name, func(j job) bool { return j.tests == name })
 	}
-	releases, err := os.ReadFile("../releases")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(string(releases)) {
-		if line[0] != '#' {
-			require(fmt.Sprintf("release=%.7s", line), "any test", func(job) bool { return true })
-		}
-	}
+	require("release", "MixedAgentVersions", func(j job) bool { return j.tests == "MixedAgentVersions" })
+	require("root", "OpensDataOfEveryRelease", func(j job) bool { return j.tests == "OpensDataOfEveryRelease" })
 	if !slices.ContainsFunc(selected, func(j job) bool {
 		return j.tier == core && j.packages == "./..." && j.tests+j.skip+j.flags+j.env == ""
 	}) {

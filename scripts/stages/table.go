@@ -161,8 +161,7 @@ var table = []stage{
 	{name: "PostgreSQL major upgrade on hosts", tier: core, suite: majorHosts, tests: "MajorUpgradeGuide",
 		scenarios: "undo"},
 	{name: "beside a release", tier: core, suite: e2e, tests: "MixedAgentVersions", variants: [][2]string{
-		{"format 6", "release=a0bf2c3"}, {"format 5", "release=d6679f9"}, {"format 4", "release=8d1e1a8"}, {"format 3", "release=26a5bfc"},
-		{"format 2", "release=cb26b98"}, {"format 1", "release=ee89409"}}},
+		{"format 7", "release"}, {"format 6", "release=a0bf2c3"}}},
 	{name: "data of every release", tier: core, suite: e2e, tests: "OpensDataOfEveryRelease", flags: "-parallel=6"},
 	{name: "as another user", tier: core, needs: "root",
 		packages: "./agent/cluster ./agent/identity", wrappers: []string{"as-nobody"}},

@@ -18,7 +18,7 @@ import (
 
 // Agents of an older release and of this build share a cluster under writes. Each in turn leads a
 // database upgrade. Then the older agents upgrade themselves to this build without data loss.
-// Beside a release before 0.6.0, this build refuses to run, and all agents are replaced together.
+// Beside a release before 0.7.0, this build refuses to run, and all agents are replaced together.
 func TestMixedAgentVersions(t *testing.T) {
 	t.Parallel()
 	theirs, ours := releasedAgent(t), harness.BuildAgent(t, nextAgent)
@@ -98,7 +98,7 @@ func (m mixedAgents) checkRolloutIsRefused(t *testing.T, rec *harness.Recorder, 
 		if harness.StartID(t, r, name) != harness.StartID(t, before, name) {
 			t.Errorf("the database on %s was restarted\n%s", name, harness.EventLog(r))
 		}
-		if log := harness.ReadFile(t, filepath.Join(m.hostDir(name), "agent.log")); strings.Contains(log, "upgrade all agents to 0.6.0 first") {
+		if log := harness.ReadFile(t, filepath.Join(m.hostDir(name), "agent.log")); strings.Contains(log, "upgrade all agents to 0.7.0 first") {
 			refusals++
 		}
 	}

@@ -234,11 +234,7 @@ func TestSearch(t *testing.T) {
 	for _, sc := range scenarios() {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
-			oldest := uint32(model.OldestFormat)
-			if s.byDefault {
-				oldest = model.FormatSafeDefaults
-			}
-			for s.format = state.Format; s.format >= oldest && bound <= *searchBound; s.format-- {
+			for s.format = state.Format; s.format >= model.OldestFormat && bound <= *searchBound; s.format-- {
 				s := s
 				t.Run(fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), func(t *testing.T) { search(t, s, sc) })
 				bound = min(bound+1, large)

@@ -19,6 +19,7 @@ import (
 // replaysOldFormats lists state.Apply and what it calls in other packages.
 var replaysOldFormats = []string{
 	"agent/state/", "model/failover.go", "model/membership.go", "model/state.go", "upgrade/budget.go",
+	"model/lease.go", "agent/plan/durability.go", "agent/internal/lifecycle/shutdown.go",
 }
 
 // No agent runs below model.OldestFormat, so only the replay of a stored Raft log may ask whether
@@ -39,7 +40,7 @@ func TestOnlyApplyHasGatesForOldFormats(t *testing.T) {
 	if len(old) == 0 {
 		t.Fatal("model has no constants for old formats")
 	}
-	gate := regexp.MustCompile(`\b(` + strings.Join(old, "|") + `)\b|\b(State|s)(\(\))?\.Format [<>!=]+ [1-6]\b`)
+	gate := regexp.MustCompile(`\b(` + strings.Join(old, "|") + `)\b|\b(State|s)(\(\))?\.Format [<>!=]+ [1-7]\b`)
 	for name, file := range files {
 		if slices.ContainsFunc(replaysOldFormats, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 			continue

@@ -127,7 +127,7 @@ func TestOnlyAWorkingS3KeyIsStored(t *testing.T) {
 func TestPasswordStaysInAStandbyOrOlderCluster(t *testing.T) {
 	for want, change := range map[string]func(*model.State){
 		"standby":     func(s *model.State) { s.Standby = &model.StandbyState{} },
-		"older agent": func(s *model.State) { s.Format = model.OldestFormat },
+		"older agent": func(s *model.State) { s.Format = model.FormatSafeDefaults - 1 },
 	} {
 		c := newRotating(t)
 		change(&c.state)

@@ -31,7 +31,6 @@ func certsIssueCommand() *cobra.Command {
 	var k cli.Console
 	var dir string
 	var life time.Duration
-	var sign bool
 	var again cli.Rerun
 	c := &cobra.Command{Use: "issue NODE", Short: "Issue a certificate for another node", Args: cobra.ExactArgs(1),
 		Long: `Issue a certificate for another node. Copy the resulting directory to tls.dir on
@@ -71,11 +70,6 @@ on the host where you ran "ferryman init".`,
 			if err != nil {
 				return err
 			}
-			if sign {
-				if err := ca.Save(dir); err != nil {
-					return err
-				}
-			}
 			if err := issueCertificate(ca, name, dir, life); err != nil {
 				return err
 			}
@@ -86,7 +80,6 @@ on the host where you ran "ferryman init".`,
 	k.AddLocalFlags(c)
 	c.Flags().StringVar(&dir, "dir", "", "output directory (default: ./NODE-tls)")
 	c.Flags().DurationVar(&life, "ttl", certificateLife, "validity period of the certificate")
-	c.Flags().BoolVar(&sign, "with-ca-key", false, "include the CA key, if this host has it (only older agents need it)")
 	again.AddFlags(c, "the directory already has a certificate for the node")
 	return c
 }

@@ -64,7 +64,7 @@ waits:
   node-request: The rollout is waiting for a `ferryman restart` or `ferryman reinit`.
   not-streaming: A replica has stopped streaming from the primary.
   observing: A new leader is collecting the status of every node.
-  old-format: The cluster state is from a release before 0.6.0, and too few voters have been upgraded.
+  old-format: The cluster state is from a release before 0.7.0, and too few voters have been upgraded.
   only-service: The only running service of a role cannot be replaced. Raise the count of the role first.
   other-process: A database process that the agent did not start is running.
   passage: A node update is in progress.
