@@ -17,8 +17,11 @@ import (
 // synchronous returns the durability level that matches Patroni's synchronous replication settings.
 func (v *conversion) synchronous() model.Durability {
 	if !v.patroniSyncs() {
-		if v.sync == 0 {
-			return ""
+		if v.sync == 0 { // without the key, automatic failover would make commits wait for a replica
+			v.say(Remark{Differs, "synchronous_mode", v.live.where("synchronous_mode"), "Patroni replicates " +
+				"asynchronously, so database.durability in " + DesiredFile + " is local, and a failover can lose " +
+				"committed writes. Remove that key to make each commit wait for a replica."})
+			return model.DurabilityLocal
 		}
 		return model.DurabilityRequired // the user's own synchronous_standby_names
 	}
@@ -58,7 +61,7 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]model.No
 			durability = model.DurabilityPreferred
 		}
 	}
-	if durability != "" && durability != model.DurabilityLocal {
+	if durability != model.DurabilityLocal {
 		v.reportLocalCommits()
 	}
 	db.str("durability", string(durability))
