@@ -32,9 +32,11 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		"synchronous_commit off": {set("synchronous_commit", "off"), "conflicts with database.durability"},
 		"two nodes":              {func(d *document) { d.Nodes = 2 }, "no automatic failover"},
 		"capped deadline":        {func(d *document) { d.Rollout.StepDeadline *= 6 }, "raise rollout.progressDeadline"},
-		"no managed TLS":         {func(d *document) { d.Database.TLS = model.TLSPolicy{} }, "no longer issue or renew"},
-		"another TLS name":       {func(d *document) { d.Database.TLS.Names = []string{"app"} }, "no longer has vip"},
-		"no spare replica":       {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
+		"no managed TLS": {func(d *document) {
+			d.Database.TLS, d.Off = model.TLSPolicy{}, []string{"database.tls.managed"}
+		}, "no longer issue or renew"},
+		"another TLS name": {func(d *document) { d.Database.TLS.Names = []string{"app"} }, "no longer has vip"},
+		"no spare replica": {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
 	} {
 		old, doc := active(), active()
 		doc.Generation++
