@@ -113,6 +113,7 @@ func TestDnfOnAHost(t *testing.T) {
 		play func(*testing.T)
 	}{
 		{"unsafe changes are refused beforehand", f.refuses},
+		{"an extra package", f.extra},
 		{"forth, held, and back without a source", f.forthAndBack},
 		{"rollback after a failing script", f.fails},
 		{"cut off", f.cutOff},
@@ -197,6 +198,24 @@ func (f *fedora) refuses(t *testing.T) {
 	if err := f.Manager.Switch(t.Context(), redis("u7")); err == nil || !strings.Contains(err.Error(), "package scripts could start or stop services") {
 		t.Errorf("a switch outside of the unit: got %v", err)
 	}
+}
+
+// extra installs a package whose newest version would change another one.
+func (f *fedora) extra(t *testing.T) {
+	write(t, "/etc/ferryman/packages", "redis-server\nextension\n")
+	install := func(want string) {
+		t.Helper()
+		if err := f.Client.Add(t.Context(), "extension"); err != nil {
+			t.Fatal(err)
+		}
+		same(t, "the version", must(t, "rpm", "-q", "--qf", "%{VERSION}", "extension"), want)
+		must(t, "rpm", "-e", "extension")
+	}
+	install("2.24")
+	must(t, "sh", "-c", `mkdir /srv/first && cp /srv/r/extension-2.9-* /srv/first && createrepo_c -q /srv/first &&
+		sed 's/^\[.*/[first]\npriority=1/; s,/srv/r$,/srv/first,' /etc/yum.repos.d/lab.repo >/etc/yum.repos.d/first.repo`)
+	install("2.9")
+	must(t, "rm", "/etc/yum.repos.d/first.repo")
 }
 
 func (f *fedora) forthAndBack(t *testing.T) {

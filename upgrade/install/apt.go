@@ -130,6 +130,28 @@ func (a Apt) versions(ctx context.Context, name string, refresh bool) (versions 
 	return versions, errors.Join(silent, err)
 }
 
+// rank follows apt's preferences, which may pin a version or rule one out.
+func (a Apt) rank(ctx context.Context, name string, available []string) (versions []string, _ error) {
+	out, err := run(ctx, a.Host, "", "apt-cache", "policy", name)
+	if err != nil {
+		return nil, err
+	}
+	var candidate string
+	for line := range strings.Lines(out) {
+		f := append(strings.Fields(line), "", "") // the table has a version and its priority, newest first
+		switch priority, _ := strconv.Atoi(f[1]); {
+		case f[0] == "Candidate:":
+			candidate = f[1]
+		case slices.Contains(available, f[0]) && (f[0] == candidate || len(versions) > 0 && priority > 0):
+			versions = append(versions, f[0])
+		}
+	}
+	if len(versions) == 0 {
+		return nil, fmt.Errorf("apt's preferences allow no version of %s; see `apt-cache policy %[1]s`", name)
+	}
+	return versions, nil
+}
+
 // control returns the control fields of an available package, or the dependency fields of an
 // installed one. It reads the first paragraph, and ignores continuation lines.
 func (a Apt) control(ctx context.Context, p model.Package, installed bool) (map[string]string, error) {

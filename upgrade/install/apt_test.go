@@ -1,6 +1,7 @@
 package install_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ type debian struct {
 	later     map[string]map[string]string // offered after the package lists are refreshed
 	cache     map[string]string            // files of apt's cache, by name=version
 	sources   map[string]string            // source packages by name
+	policy    string                       // overrides the output of apt-cache policy
 	audit     string
 	halves    []string // half-installed packages that need a reinstall
 	lock      string
@@ -134,6 +136,8 @@ func (d *debian) Run(ctx context.Context, dir, program string, args ...string) (
 			}
 		}
 		return out, nil
+	case strings.HasPrefix(line, "apt-cache policy"):
+		return cmp.Or(d.policy, "  Candidate: 1\n  Version table:\n     1 500\n"), nil
 	case strings.HasPrefix(line, "apt-cache show"):
 		name, version, _ := strings.Cut(last[0], "=")
 		if _, ok := d.offered[last[0]]; !ok {
@@ -532,6 +536,24 @@ func TestInterruptedExtraPackageIsCompleted(t *testing.T) {
 	}
 	if err := a.Add(t.Context(), "postgresql-17"); err == nil || !strings.Contains(err.Error(), "would install the server") {
 		t.Errorf("a server: got %v", err)
+	}
+}
+
+func TestExtraPackageFollowsAptsPreferences(t *testing.T) {
+	t.Parallel()
+	const name, source = "redis-server-json", "        500 file:/srv ./ Packages\n"
+	for _, tt := range []struct{ candidate, table, want string }{
+		{"2.24", "3.0 100, 2.24 500, 2.9 500", "2.24"}, // 3.0 is a backport
+		{"2.9", "3.0 500, 2.24 500, 2.9 1001 (phased 50%)", "2.9"},
+		{"(none)", "3.0 -1, 2.24 -1, 2.9 -1", ""},
+	} {
+		d := newDebian()
+		d.later = map[string]map[string]string{name + "=3.0": {}, name + "=2.24": {}, name + "=2.9": {}}
+		d.policy = name + ":\n  Installed: (none)\n  Candidate: " + tt.candidate + "\n  Version table:\n" +
+			strings.ReplaceAll(tt.table, ", ", "\n"+source) + "\n" + source
+		if err := d.apt(t).Add(t.Context(), name); d.installed[name] != tt.want || (err == nil) != (tt.want != "") {
+			t.Errorf("%s: got %q, %v; want %q", tt.table, d.installed[name], err, tt.want)
+		}
 	}
 }
 

@@ -15,8 +15,9 @@ import (
 // anyServer matches the server packages of PostgreSQL, on which its extensions depend.
 var anyServer = regexp.MustCompile(`^postgresql(-[0-9]+|[0-9]*-server)$`)
 
-// Add installs a package unless the host has it, in the newest version that changes no installed
-// package. It is not held, so that updates of the host include it.
+// Add installs a package unless the host has it, in the version that apt or dnf would choose, or
+// else the newest older one that changes no installed package. It is not held, so that updates of
+// the host include it.
 func (m Manager) Add(ctx context.Context, name string) error {
 	if now, err := m.Tool.Installed(ctx, name); err != nil || now != "" {
 		return err
@@ -32,7 +33,7 @@ func (m Manager) Add(ctx context.Context, name string) error {
 	var err error
 	if interrupted, _ := m.Keep.versions(name); len(interrupted) > 0 {
 		p = interrupted[0].Package
-	} else if p, err = m.cacheNewest(ctx, name); err != nil {
+	} else if p, err = m.cacheBest(ctx, name); err != nil {
 		return err
 	}
 	if err = m.Tool.repair(ctx, p, m.Keep); err == nil {
@@ -44,20 +45,20 @@ func (m Manager) Add(ctx context.Context, name string) error {
 	return errors.Join(err, os.RemoveAll(m.Keep.dir(p)))
 }
 
-// cacheNewest caches the newest version that fits the host. Some extensions require the exact
+// cacheBest caches the preferred version that fits the host. Some extensions require the exact
 // version of the server, which may not be the newest.
-func (m Manager) cacheNewest(ctx context.Context, name string) (p model.Package, unfit error) {
+func (m Manager) cacheBest(ctx context.Context, name string) (p model.Package, unfit error) {
 	if err := m.Tool.checkIntact(ctx); err != nil {
 		return p, NotReady{err}
 	}
 	versions, err := m.Tool.versions(ctx, name, true)
-	if _, oldestFirst := m.Tool.(Dnf); oldestFirst {
-		slices.Reverse(versions)
-	}
 	if len(versions) == 0 {
 		unknown := fmt.Errorf("no package repository of this host offers %s; correct the name in "+
 			"database.packages, or add a repository that has it", name)
 		return p, errors.Join(unknown, wrap(err, "not all repositories could be refreshed"))
+	}
+	if versions, err = m.Tool.rank(ctx, name, versions); err != nil {
+		return p, err
 	}
 	for _, version := range versions {
 		p = model.Package{Name: name, Version: version}

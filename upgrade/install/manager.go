@@ -38,6 +38,9 @@ type Tool interface {
 	// versions returns the available versions of a package, after refreshing the indexes if refresh
 	// is set. If a repository fails, it returns the versions from the others along with the error.
 	versions(ctx context.Context, name string, refresh bool) ([]string, error)
+	// rank returns the version that the tool itself would install, followed by the older ones
+	// among the available versions, newest first.
+	rank(ctx context.Context, name string, available []string) ([]string, error)
 	// needs returns the exact-version dependencies of an installed or available package.
 	needs(ctx context.Context, p model.Package, installed bool) ([]model.Package, error)
 	// builds lists the host's packages, each as a line of status, source package, name and version.

@@ -59,6 +59,47 @@ func (d Dnf) versions(ctx context.Context, name string, refresh bool) (versions 
 	return versions, err
 }
 
+// rank asks dnf's solver, because repoquery neither sorts by version nor heeds the repositories'
+// priorities. If the solver finds nothing, all versions are tried, and their failures say why.
+func (d Dnf) rank(ctx context.Context, name string, available []string) ([]string, error) {
+	var failed error
+	versions := slices.SortedFunc(slices.Values(available), func(a, b string) int {
+		order, err := d.compare(ctx, b, a)
+		failed = cmp.Or(failed, err)
+		return order
+	})
+	program, answers := d.program()
+	answers = slices.DeleteFunc(slices.Clone(answers), func(a string) bool { return a == "-y" || a == "-q" })
+	out, _ := run(ctx, d.Host, "", program, slices.Concat([]string{"install", "--assumeno"}, answers, []string{name})...) // it always fails
+	// The transaction lists name, architecture and version. A long name gets a line of its own.
+	words := strings.Fields(out)
+	for i := range len(words) - 2 {
+		if at := slices.Index(versions, strings.TrimPrefix(words[i+2], "0:")); words[i] == name && at >= 0 {
+			return versions[at:], failed
+		}
+	}
+	return versions, failed
+}
+
+// compare orders two versions as rpm does.
+func (d Dnf) compare(ctx context.Context, a, b string) (int, error) {
+	var quoted []string
+	for _, version := range []string{a, b} {
+		if err := (model.Package{Name: "rpm", Version: version}).Check(); err != nil { // it becomes part of a program
+			return 0, err
+		}
+		if !strings.Contains(version, ":") { // rpm before 4.16 compares the text piece by piece
+			version = "0:" + version
+		}
+		quoted = append(quoted, strconv.Quote(version))
+	}
+	out, err := run(ctx, d.Host, "", "rpm", "--eval", "%{lua:print(rpm.vercmp("+strings.Join(quoted, ", ")+"))}")
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(strings.TrimSpace(out))
+}
+
 // exactRequirement matches an exact-version requirement such as "redis-tools(x86-64) = 7.0-1". The
 // name may be a capability rather than a package.
 var exactRequirement = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9+._-]+)(?:\([a-z0-9]+-(?:32|64)\))? = (\S+-\S+)$`)
