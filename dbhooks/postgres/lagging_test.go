@@ -1,15 +1,20 @@
 package postgres_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
+	"os"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/model"
 )
 
@@ -49,8 +54,21 @@ func TestReplicaBeyondWALRetentionIsRecloned(t *testing.T) {
 // A query on a replica can block replay, but not a promotion.
 func TestReadersDoNotBlockPromotion(t *testing.T) {
 	t.Parallel()
+	t.Run("snapshot", func(t *testing.T) {
+		promotePastReader(t, "select 1", "begin isolation level repeatable read; select count(*) from kv")
+	})
+	t.Run("pinned page", func(t *testing.T) {
+		promotePastReader(t, "delete from kv where k <= 100", "begin; declare c cursor for select * from kv; fetch c")
+	})
+}
+
+// promotePastReader runs prepare on the primary and then read on the replica, vacuums the rows that
+// the reader needs or has pinned, and switches over.
+func promotePastReader(t *testing.T, prepare, read string) {
+	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	primary.ask("create table kv as select generate_series(1, 1000) k")
+	primary.ask("create table kv with (autovacuum_enabled = off) as select generate_series(1, 1000) k")
+	primary.ask(prepare)
 	at := primary.until("it is the primary", func(in model.Instance) bool { return in.Writable })
 	replica.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
 	replica.must(model.OpVerify, model.Args{History: at.History, Position: at.Position})
@@ -59,12 +77,10 @@ func TestReadersDoNotBlockPromotion(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close(t.Context())
-	if _, err := reader.Exec(t.Context(), "begin isolation level repeatable read").ReadAll(); err != nil {
+	if _, err := reader.Exec(t.Context(), read).ReadAll(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := reader.Exec(t.Context(), "select count(*) from kv").ReadAll(); err != nil {
-		t.Fatal(err)
-	}
+	primary.ask("vacuum kv")
 	primary.ask("delete from kv where k <= 500")
 	primary.ask("vacuum kv")
 	primary.ask("insert into kv values (0)")
@@ -75,6 +91,19 @@ func TestReadersDoNotBlockPromotion(t *testing.T) {
 	t.Logf("verified and promoted within %s", time.Since(began))
 	if got := replica.ask("select count(*) from kv"); got != "501" {
 		t.Errorf("rows: got %s, want 501", got)
+	}
+}
+
+func TestWaitEventsExist(t *testing.T) {
+	t.Parallel()
+	program, err := os.ReadFile(server(t)) // pg_wait_events exists only from 17 on
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, names := range session.WaitEvents() {
+		if !slices.ContainsFunc(names, func(name string) bool { return bytes.Contains(program, []byte(name+"\x00")) }) {
+			t.Errorf("this version has no wait event %s", strings.Join(names, " or "))
+		}
 	}
 }
 

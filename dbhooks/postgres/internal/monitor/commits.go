@@ -1,14 +1,15 @@
 package monitor
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// commitStallTime is how long a commit must wait while the slowest synchronous standby confirms
-// nothing. The primary lists a standby behind a broken link until wal_sender_timeout expires.
+// commitStallTime is how long commits must wait while the synchronous standbys confirm nothing
+// more. The primary lists a standby behind a broken link until wal_sender_timeout expires.
 const commitStallTime = 3 * time.Second
 
 // waitingCommit identifies a wait for standbys, and has the time at which it was first seen.
@@ -29,7 +30,14 @@ func (w *waitingCommit) observe(id string, now time.Time) time.Duration {
 func (m *Monitor) CommitsStalled(in session.Info, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.waiting.observe(in.Waiting+" "+in.Flushed, now) >= commitStallTime && in.Waiting != ""
+	id := fmt.Sprint(in.Started, " ", in.Confirmed())
+	// A wait outlasts its client: after a cancellation, the next commit waits for the same WAL.
+	outstanding := id == m.waiting.id && in.Sync != "" && in.Flushed != nil && in.Confirmed() < in.LSN
+	if in.Waiting == "" && !outstanding {
+		m.waiting = waitingCommit{}
+		return false
+	}
+	return m.waiting.observe(id, now) >= commitStallTime
 }
 
 // Commits are slow once they have taken slowCommit or more for slowFor. One large transaction can

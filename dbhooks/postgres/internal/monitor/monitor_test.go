@@ -12,6 +12,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/model"
 )
 
@@ -61,6 +62,40 @@ func TestReplayProgressCountsFromItsBeginning(t *testing.T) {
 	for _, tt := range []struct{ lsn, want model.Bytes }{{5000, 0}, {5300, 300}, {4000, 0}, {4100, 100}} {
 		if got := m.ReplayedSoFar(&model.Work{What: postmaster.Replaying, Done: tt.lsn}).Done; got != tt.want {
 			t.Errorf("at %d: got %d, want %d", tt.lsn, got, tt.want)
+		}
+	}
+}
+
+func TestCommitsStalled(t *testing.T) {
+	t.Parallel()
+	const one, both = "ANY 1 (a, b)", "ANY 2 (a, b)"
+	stuck := func(wal.LSN) []wal.LSN { return []wal.LSN{50, 50} }
+	oneStuck := func(end wal.LSN) []wal.LSN { return []wal.LSN{end - 1, 50} }
+	// Each letter is the oldest waiting commit in one second, and a dot is none.
+	for _, tt := range []struct {
+		name, sync, commits string
+		flushed             func(end wal.LSN) []wal.LSN
+		want                bool
+	}{
+		{"a patient client", one, "aaaa", stuck, true},
+		{"a brief wait", one, "..aa", stuck, false},
+		{"clients cancel", one, "aabb", stuck, true},
+		{"clients cancel and pause", one, "a.b.", stuck, true},
+		{"nobody commits", one, "....", stuck, false},
+		{"the other standby confirms", one, "abcd", oneStuck, false},
+		{"both are needed", both, "abcd", oneStuck, true},
+		{"the server is not queried", one, "a...", func(wal.LSN) []wal.LSN { return nil }, false},
+		{"replication is asynchronous now", "", "a...", stuck, false},
+	} {
+		var m Monitor
+		var got bool
+		for i, commit := range tt.commits {
+			end := wal.LSN(100 + i)
+			got = m.CommitsStalled(session.Info{Sync: tt.sync, Waiting: strings.Trim(string(commit), "."),
+				LSN: end, Flushed: tt.flushed(end)}, time.Unix(int64(i+1), 0))
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func (a *archiverStats) isFailing(started time.Time) bool {
 	return a != nil && a.Failed.After(a.Last.Time) && a.Failed.After(started)
 }
 
-const detailQuery = `with now as (select case when pg_is_in_recovery() ` +
+var detailQuery = `with now as (select case when pg_is_in_recovery() ` +
 	`then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
 select json_build_object(
 	'slots', (select json_agg(json_build_object('name', slot_name, 'logical', slot_type = 'logical', 'active', active,

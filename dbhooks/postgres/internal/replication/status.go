@@ -35,7 +35,7 @@ const BlockedAfter = 5 * time.Second
 // replayed the WAL that it has. To connect sooner, it would have to give up the delay.
 func (m *Manager) keepsDelay(in session.Info) bool {
 	m.mu.Lock()
-	if in.Startup == "RecoveryApplyDelay" {
+	if in.Startup == session.EventApplyDelay {
 		m.stream.delayed = time.Now()
 	}
 	recently := time.Since(m.stream.delayed) < delayMemory

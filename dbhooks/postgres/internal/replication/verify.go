@@ -66,7 +66,7 @@ func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, er
 		}
 		// Once its stream has ended, a standby asks the archive even for WAL that it has received.
 		// PostgreSQL 14 has no wait event for that.
-		fetching := time.Since(moved) > serverconf.ArchivePatience && (in.Startup == "RestoreCommand" || p.IsFetching())
+		fetching := time.Since(moved) > serverconf.ArchivePatience && (in.Startup == session.EventRestoreCommand || p.IsFetching())
 		// If replay is blocked or fetching, received WAL is enough, because a promotion unblocks
 		// it.
 		if in.Replica && !in.IsReplayBlocked() && !fetching {

@@ -87,7 +87,7 @@ func (m *Manager) ApplyStandbyNames(ctx context.Context, st datadir.State, c *se
 	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		err := c.Query(ctx, `select json_build_object('names', current_setting('synchronous_standby_names'),
 			'idle', exists(select from pg_stat_activity where backend_type = 'checkpointer' `+
-			`and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')))`, &now)
+			`and wait_event in `+session.CheckpointerReloads+`))`, &now)
 		if err == nil && now.Names != st.Sync.Names && m.SyncSetting(st).Managed {
 			err = fmt.Errorf("%s is %q instead of %q after a reload; check whether the systemd unit "+
 				"starts PostgreSQL with another configuration file", conf.StandbyNames, now.Names, st.Sync.Names)

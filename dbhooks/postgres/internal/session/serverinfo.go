@@ -32,9 +32,11 @@ type Info struct {
 	Sync     string  `json:"sync"`
 	Applies  bool    `json:"applies"` // synchronous_commit is remote_apply
 	Waiting  string  `json:"waiting"` // identifies the oldest commit that waits for standbys, if any
-	Flushed  string  `json:"flushed"` // the lowest LSN that a synchronous standby has confirmed
-	SyncLag  float64 `json:"syncLag"` // seconds that the fastest of them last took to confirm WAL
+	SyncLag  float64 `json:"syncLag"` // seconds that the fastest standby last took to confirm WAL
 	Config   string  `json:"config"`  // the generated file, unless started outside Ferryman
+	// Flushed has the LSNs that the synchronous standbys have confirmed, highest first. It is nil
+	// if the server was not queried.
+	Flushed []wal.LSN `json:"flushed"`
 	// Mainly for display to operators; see monitor.Detail.
 	Number    int       `json:"number"`
 	Since     Instant   `json:"since"`
@@ -102,8 +104,9 @@ const infoQuery = `select json_build_object(
 		when ` + CommitWaits + ` then current_setting('synchronous_standby_names') else '' end,
 	'applies', current_setting('synchronous_commit') = 'remote_apply',
 	'waiting', case when current_setting('synchronous_standby_names') <> '' then
-		(select min(query_start)::text from pg_stat_get_activity(null) where wait_event = 'SyncRep') end,
-	'flushed', (select min(flush_lsn) from pg_stat_get_wal_senders() where sync_priority > 0),
+		(select min(query_start)::text from pg_stat_get_activity(null) where wait_event = '` + eventSyncRep + `') end,
+	'flushed', (select coalesce(json_agg(flush_lsn order by flush_lsn desc), '[]') from pg_stat_get_wal_senders()
+		where sync_state in ('sync', 'quorum') and flush_lsn is not null),
 	'syncLag', (select extract(epoch from min(flush_lag)) from pg_stat_get_wal_senders() where sync_state in ('sync', 'quorum')),
 	'loaded', extract(epoch from pg_conf_load_time()),
 	'config', current_setting('config_file'),
@@ -207,8 +210,7 @@ func (in Info) StreamsFrom(addr string) bool {
 // IsReplayBlocked reports whether replay is blocked by queries or by recovery_min_apply_delay. A
 // promotion waits for neither.
 func (in Info) IsReplayBlocked() bool {
-	return in.Replica && (strings.HasPrefix(in.Startup, "RecoveryConflict") ||
-		slices.Contains([]string{"relation", "BufferPin", "RecoveryApplyDelay"}, in.Startup))
+	return in.Replica && (slices.Contains(conflictEvents, in.Startup) || in.Startup == EventApplyDelay)
 }
 
 // IsReplayWaiting reports whether replay is paused or blocked.
@@ -216,7 +218,7 @@ func (in Info) IsReplayWaiting() bool { return in.Paused || in.IsReplayBlocked()
 
 // IsIdle reports whether recovery is waiting for more WAL.
 func (in Info) IsIdle() bool {
-	return slices.Contains([]string{"RecoveryWalStream", "RecoveryRetrieveRetryInterval", "RecoveryWalAll"}, in.Startup)
+	return slices.Contains(idleEvents, in.Startup)
 }
 
 // IsReplaying reports whether the standby is still replaying local WAL, so that its final position
@@ -230,7 +232,7 @@ func (in Info) IsReplaying() bool {
 // HasUnappliedWAL reports whether a pause or a delay holds back WAL that a promotion would replay.
 // The wait event alone is unreliable: a delayed standby also wakes up whenever WAL arrives.
 func (in Info) HasUnappliedWAL() bool {
-	return in.Target == "" && ((in.Paused || in.Delayed) && in.LSN > in.Replayed || in.Startup == "RecoveryApplyDelay")
+	return in.Target == "" && ((in.Paused || in.Delayed) && in.LSN > in.Replayed || in.Startup == EventApplyDelay)
 }
 
 // StalledStatus replaces the status of a WAL receiver that is connected and receives nothing.
@@ -260,6 +262,15 @@ func (in Info) CommitsAwait(addr string) bool {
 		}
 	}
 	return needed > 0 && (slices.Contains(names, addr) || slices.Contains(names, "*"))
+}
+
+// Confirmed returns the LSN up to which enough synchronous standbys have confirmed the WAL.
+func (in Info) Confirmed() wal.LSN {
+	needed, _ := conf.ParseStandbyNames(in.Sync)
+	if needed == 0 || needed > len(in.Flushed) {
+		return 0
+	}
+	return in.Flushed[needed-1]
 }
 
 // IsConfirmedBy reports whether the standby at addr is connected to a primary as a synchronous one.

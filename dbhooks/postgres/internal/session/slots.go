@@ -94,7 +94,7 @@ func (d *Dialer) disconnectFor(ctx context.Context, waiter *Client, slot replslo
 	defer c.Close()
 	return dbhooks.Poll(ctx, func(ctx context.Context) (done bool, why string, err error) {
 		err = c.Query(ctx, fmt.Sprintf(`select to_json(coalesce((select case
-				when exists (select from pg_stat_get_activity(%d) where wait_event = 'ReplicationSlotDrop')
+				when exists (select from pg_stat_get_activity(%d) where wait_event = '`+EventSlotDrop+`')
 				then pg_terminate_backend(active_pid) else false end
 			from pg_replication_slots where slot_name = %s and active_pid = %d), true))`,
 			waiter.Conn.PID(), Literal(slot.Name), slot.PID), &done)

@@ -14,9 +14,9 @@ type Instant struct{ time.Time }
 
 // HoldsReplay is an SQL condition that selects from pg_stat_activity the sessions that may be
 // blocking WAL replay.
-const HoldsReplay = `backend_type = 'client backend' and pid in (select pid from pg_locks where locktype = 'virtualxid')
+var HoldsReplay = `backend_type = 'client backend' and pid in (select pid from pg_locks where locktype = 'virtualxid')
 	and exists (select from pg_stat_activity
-	where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin')))`
+	where backend_type = 'startup' and (wait_event_type = 'Lock' or lower(wait_event) in (` + Literals(conflictEvents) + `)))`
 
 // CommitWaits is an SQL condition: the server-wide synchronous_commit waits for standbys. The value
 // in the agent's session may come from its role or database instead.
