@@ -56,6 +56,8 @@ func TestUnusableParametersAreRejected(t *testing.T) {
 	for _, tt := range []struct{ name, value, want string }{
 		{"shared_preload_libraries", "pg_stat_statements, nope", `"nope"`},
 		{"session_preload_libraries", "nope", `"nope"`},
+		{"local_preload_libraries", "nope", `nope"`},
+		{"wal_sender_timeout", "60", "at least 1s"},
 		{"max_connections", "2", "superuser_reserved_connections"},
 		{"shared_buffers", "7TB", "its host, container or unit allows"},
 		{"ssl", "on", "server.crt"},
@@ -66,6 +68,28 @@ func TestUnusableParametersAreRejected(t *testing.T) {
 		r := n.must(model.OpPreflight, model.Args{Parameters: map[string]string{tt.name: tt.value}})
 		if len(r.Blockers) != 1 || !strings.Contains(r.Blockers[0], tt.want) || strings.Contains(r.Blockers[0], "trial") {
 			t.Errorf("%s = %s: got %q, want it to name %s", tt.name, tt.value, r.Blockers, tt.want)
+		}
+	}
+}
+
+func TestParametersThatBlockCommitsAreRejected(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	const names = "synchronous_standby_names"
+	for _, tt := range []struct {
+		parameters map[string]string
+		blocked    bool
+	}{
+		{map[string]string{names: "nobody"}, true},
+		{map[string]string{names: "ANY 2 (*)"}, true},
+		{map[string]string{names: "*"}, false},
+		{map[string]string{names: `nobody, "` + replica.cfg.Address + `"`}, false},
+		{map[string]string{"synchronous_commit": "remote_apply", "recovery_min_apply_delay": "1h"}, true},
+		{map[string]string{"recovery_min_apply_delay": "1h"}, false},
+	} {
+		r := primary.must(model.OpPreflight, model.Args{Parameters: tt.parameters})
+		if blocked := len(r.Blockers) > 0; blocked != tt.blocked {
+			t.Errorf("preflight of %v: blockers = %q, want any: %t", tt.parameters, r.Blockers, tt.blocked)
 		}
 	}
 }

@@ -44,6 +44,17 @@ func FewerStandbys(a, b string) bool {
 	return has < needs
 }
 
+// CanConfirm reports whether standbys of these names satisfy a synchronous_standby_names.
+func CanConfirm(setting string, standbys []string) bool {
+	needed, names := ParseStandbyNames(setting)
+	for _, standby := range standbys {
+		if slices.ContainsFunc(names, func(name string) bool { return name == "*" || strings.EqualFold(name, standby) }) {
+			needed--
+		}
+	}
+	return needed <= 0
+}
+
 // NewSyncSetting returns the synchronous_standby_names that makes commits wait for s.Replicas
 // standbys. Standbys are named by their addresses. They are listed explicitly, because a wildcard
 // would also count other WAL consumers, such as subscribers and backup tools.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Value is the current value of a setting as pg_settings shows it, in the setting's base unit.
@@ -55,6 +56,22 @@ func (v Value) Equals(text string) bool {
 // IsTrue reports whether PostgreSQL reads text as the Boolean true.
 func IsTrue(text string) bool {
 	return slices.Contains([]string{"on", "1", "true", "tru", "tr", "t", "yes", "ye", "y"}, strings.ToLower(text))
+}
+
+// IsShorterThan reports whether the value of a setting in milliseconds is between zero and d.
+func IsShorterThan(text string, d time.Duration) bool {
+	ms, ok := parseNumber(text, "ms")
+	return ok && ms > 0 && ms < float64(d.Milliseconds())
+}
+
+// Parameter returns the value that the parameters give to a setting, or "".
+func Parameter(parameters map[string]string, name string) string {
+	for key, value := range parameters {
+		if strings.EqualFold(key, name) {
+			return value
+		}
+	}
+	return ""
 }
 
 // parseNumber parses a number and converts it to bytes or milliseconds. A number without a unit of

@@ -168,20 +168,13 @@ func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []
 	if managedSync || c.SyncNames == primary.SyncNames {
 		return blockers
 	}
-	needed, names := conf.ParseStandbyNames(c.SyncNames)
 	receivers := slices.Clone(standbys)
 	for _, s := range c.Senders {
 		if !strings.HasPrefix(s.Name, session.ApplicationName) {
 			receivers = append(receivers, s.Name)
 		}
 	}
-	for _, receiver := range receivers {
-		matches := func(name string) bool { return name == "*" || strings.EqualFold(name, receiver) }
-		if slices.ContainsFunc(names, matches) {
-			needed--
-		}
-	}
-	if needed > 0 {
+	if !conf.CanConfirm(c.SyncNames, receivers) {
 		blockers = append(blockers, fmt.Sprintf("synchronous_standby_names is %q, which the other "+
 			"members cannot satisfy, so commits would hang; reset it or set database.durability",
 			c.SyncNames))

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
@@ -33,6 +35,7 @@ var reservedSettings = map[string]string{
 	"primary_conninfo":         "Ferryman configures each standby's connection to the primary",
 	"primary_slot_name":        "Ferryman configures each standby's connection to the primary",
 	"promote_trigger_file":     "only Ferryman may promote a standby",
+	conf.ReleaseSetting:        "Ferryman sets it to the running release",
 	"recovery_target":          "standbys must replay all WAL",
 	"recovery_target_lsn":      "standbys must replay all WAL",
 	"recovery_target_name":     "standbys must replay all WAL",
@@ -61,6 +64,9 @@ func CheckParameter(_, name, value string) error {
 			"agents also use replication connections; 10 is enough for three nodes", fewestSenders)
 	case setting == "max_replication_slots" && conf.IsBelow(trimmed, 1):
 		return errors.New("parameter max_replication_slots is too low: each standby needs a replication slot")
+	case (setting == "wal_sender_timeout" || setting == "wal_receiver_timeout") && conf.IsShorterThan(trimmed, time.Second):
+		return fmt.Errorf("parameter %s must be 0 or at least 1s, or replication would keep disconnecting; "+
+			"a number without a unit is in milliseconds", setting)
 	case setting == conf.OutputPlugins && !conf.IsList(value): // an older program would not notice
 		return fmt.Errorf("parameter %s must be a list of names separated by commas", name)
 	case setting == "wal_level" && strings.EqualFold(trimmed, "minimal"):
@@ -123,6 +129,43 @@ func (k *Checker) CheckParameters(ctx context.Context, args model.Args, prefligh
 		}
 	}
 	return nil, nil
+}
+
+// checkCommits returns why commits on this primary would hang with the new parameters, or "". A
+// problem that it has already must not block a change that corrects another.
+func (k *Checker) checkCommits(in session.Info, args model.Args) (string, error) {
+	current, err := k.data.Parameters()
+	if err != nil {
+		return "", err
+	}
+	cluster, err := dbhooks.ReadClusterInfo(k.cfg.Dir)
+	if err != nil {
+		return "", err
+	}
+	standbys := slices.DeleteFunc(slices.Clone(cluster.Members), func(m string) bool { return m == k.cfg.Address })
+	for _, r := range in.Replicas {
+		if !slices.Contains(standbys, r.Name) {
+			standbys = append(standbys, r.Name)
+		}
+	}
+	problem := func(parameters map[string]string) string {
+		names := conf.Parameter(parameters, conf.StandbyNames)
+		if !conf.CanConfirm(names, standbys) {
+			return fmt.Sprintf("parameter synchronous_standby_names = %q would block all commits, because the "+
+				"standbys are named %q; set database.durability instead", names, standbys)
+		}
+		delay := strings.TrimSpace(conf.Parameter(parameters, "recovery_min_apply_delay"))
+		if strings.EqualFold(strings.TrimSpace(conf.Parameter(parameters, "synchronous_commit")), "remote_apply") &&
+			delay != "" && delay != "0" && !conf.IsShorterThan(delay, time.Second) {
+			return "parameter recovery_min_apply_delay would delay every commit, because synchronous_commit is " +
+				"remote_apply; set applyDelay in nodeSettings instead"
+		}
+		return ""
+	}
+	if why := problem(args.Parameters); why != problem(current) {
+		return why, nil
+	}
+	return "", nil
 }
 
 // checkHost returns what the host lacks for a start with the parameters, or "". Only a preflight

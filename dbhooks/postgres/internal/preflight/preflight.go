@@ -73,6 +73,13 @@ func (k *Checker) CheckRunning(
 		}
 		result.Blockers = append(result.Blockers, wrong...)
 		block(k.checkHost(ctx, c, args))
+		if len(wrong) == 0 && !in.Replica {
+			why, err := k.checkCommits(in, args)
+			if err != nil {
+				return result, err
+			}
+			block(why)
+		}
 		if len(wrong) == 0 { // else the trials would fail
 			unusable, err := k.checkPlugins(ctx, st, c, in, args)
 			if err != nil {

@@ -155,6 +155,9 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 	if list, _ := t.Show(ctx, "session_preload_libraries"); err == nil && list != "" {
 		_, err = t.sharedMemory(ctx, conf.Set("ssl", "off"), conf.Set("shared_preload_libraries", list))
 	}
+	if list, _ := t.Show(ctx, "local_preload_libraries"); err == nil && list != "" {
+		_, err = t.sharedMemory(ctx, conf.Set("ssl", "off"), conf.Set("shared_preload_libraries", inPluginsDir(list)))
+	}
 	if err != nil {
 		if why := t.describeOtherMajor(ctx); why != "" {
 			return why
@@ -178,6 +181,18 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 			"of its unit or slice", megabytes, has)
 	}
 	return ""
+}
+
+// inPluginsDir returns a value of local_preload_libraries with the paths that a session would load.
+func inPluginsDir(list string) string {
+	var paths []string
+	for name := range strings.SplitSeq(list, ",") {
+		if name = strings.Trim(name, ` "`); !strings.Contains(name, "/") {
+			name = "$libdir/plugins/" + name
+		}
+		paths = append(paths, `"`+name+`"`)
+	}
+	return strings.Join(paths, ",")
 }
 
 // describeOtherMajor returns a problem if the program is of another major version than the data.
