@@ -56,7 +56,7 @@ func (m *Manager) Measure(ctx context.Context, c *session.Client, second bool) (
 	if err := c.Query(ctx, progressQuery, &p); err != nil {
 		return p, err
 	}
-	p.second, p.Scripted = second, p.Command == pgbackrest.ArchiveCommand(m.settings.ArchiveDir())
+	p.second, p.Scripted = second, pgbackrest.IsArchiveCommand(p.Command, m.settings.ArchiveDir())
 	var marks pgbackrest.Marks
 	if p.Scripted {
 		if name := queueSkipped(p.Data, p.Flushing); name != "" {

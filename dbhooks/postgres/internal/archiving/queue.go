@@ -181,7 +181,7 @@ func (q queue) dir() string { return statusDir(q.server.Data) }
 
 // isScripted reports whether archive_command is Ferryman's.
 func (q queue) isScripted() bool {
-	return q.Command == pgbackrest.ArchiveCommand(q.settings.ArchiveDir())
+	return pgbackrest.IsArchiveCommand(q.Command, q.settings.ArchiveDir())
 }
 
 var readySegment = regexp.MustCompile(`^[0-9A-F]{24}\.ready$`)

@@ -170,7 +170,7 @@ func (c *RestoredCopy) recoverySettings() []conf.Setting {
 		timeline = strconv.FormatUint(uint64(c.timeline()), 10)
 	}
 	all := []conf.Setting{c.Plan.target, conf.Set("recovery_target_timeline", timeline),
-		conf.Set(conf.RestoreSetting, "case %f in *.history) exit 1;; esac; exec "+pgbackrest.RestoreCommand(c.Tool.Dir))}
+		conf.Set(conf.RestoreSetting, "case %f in *.history) exit 1;; esac; "+pgbackrest.RestoreCommand(c.Tool.Dir))}
 	if c.Plan.Gap != "" && c.Plan.Database.Major() >= 15 { // reading ahead would fail at damaged WAL
 		all = append(all, conf.Set("recovery_prefetch", "off"))
 	}

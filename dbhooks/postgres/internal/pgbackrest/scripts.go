@@ -149,19 +149,31 @@ func removeRepository(dir string) (err error) {
 	return err
 }
 
-func scriptCommand(dir, name, arguments string) string {
-	return "/bin/sh " + strings.ReplaceAll(quote(filepath.Join(dir, name)), "%", "%%") + " " + arguments
+func scriptWord(dir, name string) string {
+	return strings.ReplaceAll(quote(filepath.Join(dir, name)), "%", "%%")
+}
+
+// scriptCommand runs a script, or else the shell commands in unusable if the script has no line.
+// The shell would run an empty or zeroed file with status 0.
+func scriptCommand(dir, name, arguments, unusable string) string {
+	return fmt.Sprintf("read -r _ <%s || { %s; }; exec /bin/sh %[1]s %[3]s", scriptWord(dir, name), unusable, arguments)
 }
 
 // ArchiveCommand returns the archive_command for the scripts in dir.
-func ArchiveCommand(dir string) string { return scriptCommand(dir, pushName, "%p %f") }
+func ArchiveCommand(dir string) string { return scriptCommand(dir, pushName, "%p %f", "exit 1") }
+
+// IsArchiveCommand reports whether command runs the script in dir. The program that has started the
+// server can be of another release than the agent.
+func IsArchiveCommand(command, dir string) bool {
+	return command == ArchiveCommand(dir) || command == "/bin/sh "+scriptWord(dir, pushName)+" %p %f"
+}
 
 // RestoreCommand returns the restore_command for the scripts in dir, or "" if there are none.
 func RestoreCommand(dir string) string {
 	if _, err := os.Stat(filepath.Join(dir, getName)); err != nil {
 		return ""
 	}
-	return scriptCommand(dir, getName, "%f %p")
+	return scriptCommand(dir, getName, "%f %p", "[ -e recovery.signal ] && exit 126; exit 1")
 }
 
 // IsRestoreScript reports whether path is the script behind a RestoreCommand.

@@ -92,11 +92,16 @@ func (s *fakeServer) awaitWorkers() {
 	}
 }
 
+// expand returns a command as the server runs it for the oldest segment and a file in pg_wal.
+func expand(command, file string) string {
+	return strings.NewReplacer("%%", "%", "%f", segmentName(0), "%p", "pg_wal/"+file).Replace(command)
+}
+
 // push calls the script for the oldest segment, and reports whether the server may remove it.
 func (s *fakeServer) push() bool {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "/bin/sh", s.first.Dir+"/"+pushName, "pg_wal/"+segmentName(0), segmentName(0))
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", expand(ArchiveCommand(s.first.Dir), segmentName(0)))
 	cmd.Dir = s.data
 	output, err := cmd.CombinedOutput()
 	s.t.Logf("the script said %q", output)
@@ -330,7 +335,7 @@ func TestPushScriptReadsALongOwnerRecord(t *testing.T) {
 
 // fetch calls the script as the server does for a segment, and returns the exit status.
 func (s *fakeServer) fetch() int {
-	cmd := exec.CommandContext(s.t.Context(), "/bin/sh", s.first.Dir+"/"+getName, segmentName(0), "pg_wal/RECOVERYXLOG")
+	cmd := exec.CommandContext(s.t.Context(), "/bin/sh", "-c", expand(RestoreCommand(s.first.Dir), "RECOVERYXLOG"))
 	cmd.Dir = s.data
 	output, _ := cmd.CombinedOutput()
 	s.t.Logf("the script said %q", output)
@@ -360,6 +365,16 @@ func TestEmptyProgramsArchiveNothing(t *testing.T) {
 	}
 }
 
+func TestEmptyLauncherArchivesNothing(t *testing.T) {
+	for _, text := range []string{"", strings.Repeat("\x00", 400)} {
+		s := newFakeServer(t, 1, 9*gibibyte)
+		s.configure(s.first, works, DiskBacklog)
+		if s.write("tool/"+pushName, text); s.push() {
+			t.Errorf("a script of %d zero bytes succeeded without storing the segment", len(text))
+		}
+	}
+}
+
 func TestOnlyAMissingFileEndsARestore(t *testing.T) {
 	defer func(delays string) { RetryDelays = delays }(RetryDelays)
 	RetryDelays = "0.01"
@@ -386,6 +401,7 @@ func TestOnlyAMissingFileEndsARestore(t *testing.T) {
 		"the program panics":        {works, program("exit 2"), aborts, 1},
 		"the program is killed":     {works, program("kill -s KILL $$"), aborts, 1},
 		"the program is missing":    {works, (*fakeServer).replaceOriginal, aborts, 1},
+		"the launcher is empty":     {works, func(s *fakeServer) { s.write("tool/"+getName, "") }, aborts, 1},
 		"both programs are empty":   {works, (*fakeServer).emptyPrograms, aborts, 1},
 	} {
 		for signal, want := range map[string]int{"recovery.signal": tt.restore, "standby.signal": tt.standby} {
