@@ -96,12 +96,16 @@ func promotePastReader(t *testing.T, prepare, read string) {
 
 func TestWaitEventsExist(t *testing.T) {
 	t.Parallel()
-	program, err := os.ReadFile(server(t)) // pg_wait_events exists only from 17 on
-	if err != nil {
-		t.Fatal(err)
+	n := newInstance(t, server(t), nil)
+	n.bootstrap()
+	program, err := os.ReadFile(n.cfg.Program)
+	succeed(t, err)
+	exists := func(name string) bool { return bytes.Contains(program, []byte(name+"\x00")) }
+	if n.ask("select to_regclass('pg_wait_events') is not null") == "t" { // from 17 on
+		exists = func(name string) bool { return n.ask("select 1 from pg_wait_events where name = '"+name+"'") != "" }
 	}
 	for _, names := range session.WaitEvents() {
-		if !slices.ContainsFunc(names, func(name string) bool { return bytes.Contains(program, []byte(name+"\x00")) }) {
+		if !slices.ContainsFunc(names, exists) {
 			t.Errorf("this version has no wait event %s", strings.Join(names, " or "))
 		}
 	}
