@@ -186,6 +186,9 @@ func (c *RestoredCopy) finishRecovery(
 	if err == nil && (!c.Target.Time.IsZero() || c.Target.NeedsSearch()) {
 		err = c.checkUnfinishedDrops(ctx, session, point)
 	}
+	if err == nil {
+		err = c.repairCollations(ctx, s, session)
+	}
 	if err == nil && c.Dir == "" {
 		err = c.admitAgent(ctx, s, session)
 	}
