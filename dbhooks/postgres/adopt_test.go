@@ -51,6 +51,22 @@ func TestAdoption(t *testing.T) {
 	if _, err := n.try(model.OpInitialise, model.Args{}); err == nil {
 		t.Error("initialise: got nil, want it refused where there are data")
 	}
+	// Each of these would show only at the first fence or restart.
+	pidFile := filepath.Join(data, "postmaster.pid")
+	pids, err := os.ReadFile(pidFile)
+	succeed(t, err)
+	expectProblem := func(want string) {
+		n.until("adoption is refused: "+want, func(in model.Instance) bool {
+			return in.Adoption != nil && strings.Contains(strings.Join(in.Adoption.Wrong, "\n"), want)
+		})
+	}
+	succeed(t, os.Chmod(data, 0o500))
+	expectProblem("cannot write to " + data)
+	succeed(t, os.Chmod(data, 0o700))
+	succeed(t, os.WriteFile(pidFile, nil, 0o600)) // the server is invisible, as in a container
+	expectProblem("cannot see the process")
+	succeed(t, os.WriteFile(pidFile, pids, 0o600))
+
 	n.must(model.OpPromote, model.Args{Epoch: 1})
 	if now := n.until("it is the cluster's", func(in model.Instance) bool { return in.Healthy }); now.PID != cmd.Process.Pid || now.Adoption != nil {
 		t.Errorf("adopted: got %+v, want process %d as before", now, cmd.Process.Pid)

@@ -27,6 +27,9 @@ func CheckAdoptable(r model.Report, node string) error {
 	refuse := func(reason string) error {
 		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name, refusal("%s", reason))
 	}
+	if host := r.View.Nodes[m.ID].Status.Host; host != nil && len(host.Problems) > 0 {
+		return refuse(strings.Join(host.Problems, "; "))
+	}
 	reason := "the agent has not reported its status to the Raft leader yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {
 		if a := s.LastKnown().Adoption; a != nil && len(a.Wrong) > 0 {

@@ -313,6 +313,11 @@ func rows() map[model.RequestKind][]row {
 			{"of a database", healthy(3).with(func(s *model.State) { s.Primary = model.Primary{} }), to("n1"), "admitted"},
 			{"of an empty node", healthy(3).with(func(s *model.State) { s.Primary = model.Primary{} }).
 				instance("n1", func(in *instance) { in.Initialised = false }), to("n1"), "refused: finds no database"},
+			{"of a unit that the agent may not control", healthy(3).with(func(s *model.State) { s.Primary = model.Primary{} }).
+				node("n1", func(n *model.NodeView) {
+					n.Status.Host = &model.HostStatus{Problems: []string{"systemd does not let it"}}
+				}),
+				to("n1"), "refused: does not let"},
 		},
 		model.RequestRestore: {
 			{"without backups", healthy(3), request{}, "refused: backups"},

@@ -6,10 +6,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/model"
@@ -17,6 +21,8 @@ import (
 
 // unmanagedServer describes a server that Ferryman did not set up.
 type unmanagedServer struct {
+	Superuser bool `json:"superuser"`
+
 	Config  string   `json:"config"`
 	Data    string   `json:"data"`
 	Level   string   `json:"level"`
@@ -30,6 +36,7 @@ type unmanagedServer struct {
 }
 
 const adoptionQuery = `select json_build_object(
+	'superuser', current_setting('is_superuser')::bool,
 	'config', current_setting('config_file'),
 	'data', current_setting('data_directory'),
 	'level', current_setting('wal_level'),
@@ -54,6 +61,28 @@ const adoptionQuery = `select json_build_object(
 // oldestMajor is the oldest supported major version: the first in which a standby can change its
 // source without a restart.
 const oldestMajor = 13
+
+// controlProblems returns why the agent could not fence or restart the server that runs on data.
+func controlProblems(data string) (problems []string) {
+	const remedy = "run the agent on the server's host and as its user, with `sudo ferryman setup`"
+	switch p, err := postmaster.Find(data); {
+	case err != nil:
+		problems = append(problems, err.Error())
+	case p == nil:
+		problems = append(problems, fmt.Sprintf("the agent cannot see the process in %s/postmaster.pid, so it could "+
+			"not stop the server; %s", data, remedy))
+	case p.Signal(syscall.Signal(0)) != nil:
+		problems = append(problems, fmt.Sprintf("the agent may not signal process %d, so it could not stop the "+
+			"server; %s", p.Pid, remedy))
+	}
+	if !fsutil.MayWrite(data) {
+		problems = append(problems, fmt.Sprintf("the agent cannot write to %s, so it could not fence the server; %s", data, remedy))
+	}
+	if err := control.CheckVersion(data); err != nil {
+		problems = append(problems, err.Error())
+	}
+	return problems
+}
 
 // Adoption returns the problems that prevent adopting a server, and the changes that adoption would
 // make.
@@ -81,6 +110,10 @@ func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.In
 	}
 	if why := k.data.CheckWritable(); why != "" {
 		wrong("%s", why)
+	}
+	a.Wrong = append(a.Wrong, controlProblems(data)...)
+	if !f.Superuser {
+		wrong("the agent's role %s is not a superuser; run ALTER ROLE %[1]s SUPERUSER", session.Identifier(k.dialer.User()))
 	}
 	if f.Level == "minimal" || f.Senders == 0 {
 		wrong("the server cannot have standbys with wal_level = %s and "+
