@@ -15,6 +15,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/nativebackup"
+	"ferryman/internal/host/hostfs"
 	"ferryman/model"
 )
 
@@ -222,7 +223,39 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	c.restores(model.RestoreTarget{Time: before}, "1")
 }
 
-// Situation: the repository is down until the disk is nearly full.
+// Situation: the repository is down until the free space falls below the reserve, and then returns.
+func TestManagedBackupStopsWritesInsteadOfDiscardingWAL(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	free, _, err := hostfs.Space(c.primary.cfg.Dir)
+	succeed(t, err)
+	c.primary.SetReserve(model.Bytes(free + free/2))
+	c.prepare()
+	reconnect := c.cutOff()
+	for k := range 3 {
+		c.insert(k)
+		c.switchSegment()
+	}
+	in := c.primary.untilWithUpkeep("writes stop, or WAL is discarded", func(in model.Instance) bool {
+		return in.Archive != nil && !in.Archive.Dropped.IsZero() || in.ReadOnly != "" && !c.primary.acknowledged(patience)
+	})
+	if !in.Archive.Dropped.IsZero() || !in.AtLimit || !in.Healthy || in.Refuses != "" {
+		t.Fatalf("got %+v with %+v; want a read-only primary that keeps its role and its WAL", in, in.Archive)
+	}
+	reconnect()
+	c.primary.untilWithUpkeep("writes resume", func(in model.Instance) bool {
+		return in.ReadOnly == "" && c.primary.acknowledged(patience)
+	})
+	c.prepare()
+	if gap := c.catalog().Gap; gap != "" {
+		t.Errorf("got gap %q, want none", gap)
+	}
+	c.restores(model.RestoreTarget{}, "0 1 2")
+}
+
+// Situation: the repository is down until the disk is nearly full, although writes are stopped.
 func TestManagedBackupDiscardedWALLeavesTheDisk(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, map[string]string{

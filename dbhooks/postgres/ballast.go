@@ -22,10 +22,10 @@ func describeBallast(data string, out *model.Instance) {
 	}
 }
 
-// endWriters ends the sessions that write although the ballast is released: their transactions
-// began earlier, or have overridden the default.
-func endWriters(ctx context.Context, c *session.Client, in session.Info, data string) error {
-	if in.Replica || !datadir.IsBallastReleased(data) {
+// endWriters ends the sessions that write although the server is read-only to save space: their
+// transactions began earlier, or have overridden the default.
+func (e *Engine) endWriters(ctx context.Context, c *session.Client, in session.Info, data string) error {
+	if in.Replica || !e.data.StopsWrites(data) {
 		return nil
 	}
 	return c.Query(ctx, `select to_json(count(pg_terminate_backend(pid))) from pg_stat_activity

@@ -130,11 +130,11 @@ func (e *Engine) observe(
 		if in.Replica {
 			out.Warnings = append(out.Warnings, e.backups.KeyWarnings()...)
 		}
-		e.archive.Describe(in, out)
 		if found := e.obstacles.Load(); time.Since(found.At) < obstaclesLifetime {
 			out.Warnings = append(out.Warnings, found.Warnings...)
 			out.Saturated, out.ReadOnly, out.AtLimit = found.Lockout, found.ReadOnly, found.AtLimit
 		}
+		e.archive.Describe(in, out)
 		if unadopted {
 			if out.Adoption, err = e.checker.Adoption(ctx, c, in); err != nil {
 				out.Healthy, out.Reason = false, err.Error()

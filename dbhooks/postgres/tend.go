@@ -132,7 +132,7 @@ func (e *Engine) tendServer(
 	}
 	defer e.monitor.Release(c)
 	e.tendObstacles(ctx, c, in)
-	err = errors.Join(endWriters(ctx, c, in, p.Data), e.data.RecordWALSpace(p.Data), e.access.Tend(ctx, c, in, p),
+	err = errors.Join(e.endWriters(ctx, c, in, p.Data), e.data.RecordWALSpace(p.Data), e.access.Tend(ctx, c, in, p),
 		e.settings.RepeatRejectedReload(ctx, in, p), e.settings.HoldConnection(ctx, c, in), e.archive.TendStatus(ctx, c, in, p.Data))
 	err = errors.Join(err, e.slots.TendUnreplicated(ctx, c, in), e.collations.Tend(ctx, st, c, in), e.tendTLS(ctx, c, in),
 		e.access.DemandTLS(ctx, c, in, p, e.slots.PrimaryRules()))

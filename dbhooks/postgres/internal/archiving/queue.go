@@ -91,7 +91,8 @@ func (m *Manager) TrackPrimary(
 type archiveUpkeep struct {
 	failingSince  time.Time // when archiving of inherited segments began to fail
 	gapChecked    time.Time
-	checkpointed  time.Time // when removeDiscardedWAL last requested a checkpoint
+	checkpointed  time.Time // when removeDequeuedWAL last requested a checkpoint
+	dequeued      time.Time // when WAL was last discarded, or archived while writes waited
 	first, second observations
 }
 

@@ -54,21 +54,32 @@ func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.
 		m.secondStatus.Store(second)
 	}()
 	parameters, err := m.data.Parameters()
-	if err != nil || !conf.EnablesArchiving(parameters) {
+	if err != nil {
 		return err
 	}
+	if !conf.EnablesArchiving(parameters) {
+		return m.data.SetAwaitsArchive(false)
+	}
+	held, archived := m.data.AwaitsArchive(), m.upkeep.first.observed.Oldest
 	cluster, err := dbhooks.ReadClusterInfo(m.cfg.Dir)
 	if err == nil && !in.Replica && (cluster.Backups != nil || cluster.SecondBackups == nil) {
 		first, err = m.observe(ctx, c, in, parameters, false)
+	}
+	if err == nil {
+		err = m.data.SetAwaitsArchive(!cluster.Paused && m.mustHoldWrites(first, parameters))
+	}
+	if held && first != nil && archived != m.upkeep.first.observed.Oldest {
+		m.upkeep.dequeued = time.Now()
 	}
 	if err == nil && cluster.SecondBackups != nil && (!in.Replica || cluster.Standby != nil) {
 		second, err = m.observe(ctx, c, in, parameters, true)
 	}
 	for _, status := range []*model.ArchiveStatus{first, second} {
-		if status != nil {
-			m.removeDiscardedWAL(ctx, status.Dropped, data)
+		if status != nil && status.Dropped.After(m.upkeep.dequeued) {
+			m.upkeep.dequeued = status.Dropped
 		}
 	}
+	m.removeDequeuedWAL(ctx, data)
 	return err
 }
 
@@ -131,12 +142,12 @@ func (m *Manager) lastDrop(p Progress, previous *Progress) time.Time {
 	return pgbackrest.LastDrop(dir)
 }
 
-// removeDiscardedWAL requests a checkpoint while WAL is being discarded for lack of space. Only a
-// checkpoint removes the files, and with a large max_wal_size the disk would fill up first.
-func (m *Manager) removeDiscardedWAL(ctx context.Context, dropped time.Time, data string) {
+// removeDequeuedWAL requests a checkpoint while WAL is leaving the queue of a nearly full disk.
+// Only a checkpoint removes the files, and with a large max_wal_size the disk would fill up first.
+func (m *Manager) removeDequeuedWAL(ctx context.Context, data string) {
 	const interval = 10 * time.Second
-	last := &m.upkeep.checkpointed
-	if !dropped.After(*last) || time.Since(dropped) > time.Minute || time.Since(*last) < interval {
+	last, dequeued := &m.upkeep.checkpointed, m.upkeep.dequeued
+	if !dequeued.After(*last) || time.Since(dequeued) > time.Minute || time.Since(*last) < interval {
 		return
 	}
 	if d := datadir.DiskUsage(filepath.Join(data, wal.DirName)); d == nil || d.Free > m.data.Reserve(d.Size) ||
@@ -198,6 +209,9 @@ func (m *Manager) Describe(in session.Info, out *model.Instance) {
 	}
 	if s := m.secondStatus.Load(); s != nil && (s.End.History == "" || s.End.History == in.Position().History()) {
 		out.SecondArchive = s
+	}
+	if !in.Replica && m.data.AwaitsArchive() {
+		out.ReadOnly, out.AtLimit = holdCause, true
 	}
 	warn := func(what string, err error) {
 		if err != nil {

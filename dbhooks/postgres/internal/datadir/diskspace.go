@@ -50,6 +50,18 @@ func IsBallastReleased(data string) bool {
 		hostfs.Ballast{Dir: walVolume(data).Dir, Name: BallastName}.IsReleased()
 }
 
+// archiveHoldName is an empty file that exists while writes wait for the WAL archive.
+const archiveHoldName = "ferryman-awaits-archive"
+
+// AwaitsArchive reports whether writes are stopped until the archive has the pending WAL.
+func (d *Dir) AwaitsArchive() bool { return fsutil.HasAny(d.cfg.Dir, archiveHoldName) }
+
+// SetAwaitsArchive sets the result of AwaitsArchive.
+func (d *Dir) SetAwaitsArchive(waits bool) error { return d.setFlag(archiveHoldName, waits) }
+
+// StopsWrites reports whether the server must be read-only by default, to save disk space.
+func (d *Dir) StopsWrites(data string) bool { return IsBallastReleased(data) || d.AwaitsArchive() }
+
 // UsableSpace returns how much more a copy of the database may take on disk, or a negative number.
 // The ballast counts toward the Reserve, so that it prevents no restore or verification.
 func (d *Dir) UsableSpace(disk model.Disk) model.Bytes {
@@ -67,12 +79,17 @@ const ShortOfWALName = "ferryman-short-of-wal-space"
 
 // RecordWALSpace creates or removes the file ShortOfWALName.
 func (d *Dir) RecordWALSpace(data string) error {
-	path := filepath.Join(d.cfg.Dir, ShortOfWALName)
 	free, _, err := hostfs.Space(filepath.Join(data, wal.DirName))
-	switch short := err == nil && free < MinCloneWAL; {
-	case short == fsutil.Exists(path):
+	return d.setFlag(ShortOfWALName, err == nil && free < MinCloneWAL)
+}
+
+// setFlag creates or removes an empty file in Config.Dir.
+func (d *Dir) setFlag(name string, set bool) error {
+	path := filepath.Join(d.cfg.Dir, name)
+	switch {
+	case set == fsutil.Exists(path):
 		return nil
-	case short:
+	case set:
 		return atomicfile.Write(path, nil, 0o600)
 	}
 	return atomicfile.Remove(path)

@@ -63,7 +63,7 @@ func Exempt(data string, pid int) error {
 func (d *Dir) GenerateConfig(data string, text []byte) error {
 	text = fmt.Appendln(text, conf.Set("include_if_exists", filepath.Join(data, conf.InterlockName)))
 	path := filepath.Join(d.cfg.Dir, conf.GeneratedName)
-	if !IsBallastReleased(data) {
+	if !d.StopsWrites(data) {
 		return fsutil.Generate(path, text)
 	}
 	// The server must stop writing before it gets the space, so append in place if necessary.

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
@@ -170,7 +169,7 @@ func (m *Monitor) FindObstacles(ctx context.Context, c *session.Client, in sessi
 	if err := c.Query(ctx, obstaclesQuery, &found); err != nil {
 		return o, err
 	}
-	if data, _ := m.data.Path(); found.ReadOnly && !datadir.IsBallastReleased(data) {
+	if data, _ := m.data.Path(); found.ReadOnly && !m.data.StopsWrites(data) {
 		o.ReadOnly = "default_transaction_read_only is on"
 		warn(o.ReadOnly + " in the server's configuration or for every database, " +
 			"so clients must override it to write; reset it and reload unless that is intended")

@@ -179,12 +179,23 @@ func queuedSegments(condition func(string) bool) (names []string, total model.By
 func (l *link) isOverLimit() bool {
 	limit := l.bytes("backlog")
 	names, total := queuedSegments(l.lacks)
-	return limit > 0 && total > limit || limit >= 0 && len(names) > 1 && l.spare(wal.DirName) < 0
+	return limit > 0 && total > limit || limit >= 0 && len(names) > 1 && l.isOutOfSpace()
+}
+
+// isOutOfSpace reports whether the disk has too little space to keep more WAL for this repository.
+// Even by default WAL must go in the end, because a server that has crashed archives nothing.
+func (l *link) isOutOfSpace() bool {
+	free, size, err := measureDisk(wal.DirName)
+	keep := l.reserve(size)
+	if Backlog(l.bytes("backlog")) == DiskBacklog && l.dir == filepath.Dir(l.script) {
+		keep /= 2
+	}
+	return err == nil && model.Bytes(free) < keep
 }
 
 // isTooSlow gives up a working repository only for a disk that its backlog is filling.
 func (l *link) isTooSlow() bool {
-	if l.bytes("backlog") < 0 || l.spare(wal.DirName) >= 0 {
+	if l.bytes("backlog") < 0 || !l.isOutOfSpace() {
 		return false
 	}
 	names, total := queuedSegments(l.lacks)

@@ -46,7 +46,7 @@ func SecondDir(dir string) string { return filepath.Join(dir, "second") }
 // RetryDelays are the seconds between the attempts to fetch one file during a restore.
 var RetryDelays = "1 2 4 8 15"
 
-// The bounds of the free space below which unarchived WAL is discarded.
+// The bounds of the free space that unarchived WAL must leave.
 const minReserve, maxReserve model.Bytes = 256 << 20, 4 << 30
 
 // Reserve returns the free space that WAL must leave on a file system of the given size.
@@ -56,7 +56,8 @@ func Reserve(size model.Bytes) model.Bytes { return min(max(size/20, minReserve)
 type Backlog int64
 
 const (
-	// DiskBacklog discards WAL only to keep the Reserve free. A positive Backlog does that too.
+	// DiskBacklog discards WAL only to keep half of the Reserve free: the agent makes the primary
+	// read-only before that. A positive Backlog, and a second repository, keep all of it free.
 	DiskBacklog Backlog = 0
 	// UnlimitedBacklog never discards WAL.
 	UnlimitedBacklog Backlog = -1

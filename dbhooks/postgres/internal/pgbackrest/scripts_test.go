@@ -137,13 +137,16 @@ func TestPushScriptDiscardsWALOnlyAtBacklogOrDiskLimit(t *testing.T) {
 		want    string
 	}{
 		"repository outage with enough free space retries":                  {fails, DiskBacklog, 3, 5 * gibibyte, retried},
-		"repository outage with low disk space discards WAL":                {fails, DiskBacklog, 2, 3 * gibibyte, discarded},
-		"repository outage with low disk space but no backlog retries":      {fails, DiskBacklog, 1, 3 * gibibyte, retried},
+		"repository outage with low disk space discards WAL":                {fails, DiskBacklog, 2, gibibyte, discarded},
+		"repository outage with half of the reserve left retries":           {fails, DiskBacklog, 2, 3 * gibibyte, retried},
+		"repository outage with a limit keeps the whole reserve free":       {fails, 9 * segmentSize, 2, 3 * gibibyte, discarded},
+		"working repository with half of the reserve left archives":         {works, DiskBacklog, 3, 3 * gibibyte, archived},
+		"repository outage with low disk space but no backlog retries":      {fails, DiskBacklog, 1, gibibyte, retried},
 		"repository outage with the backlog above its limit discards WAL":   {fails, 2 * segmentSize, 3, 5 * gibibyte, discarded},
 		"repository outage with an unlimited backlog retries":               {fails, UnlimitedBacklog, 3, 0, retried},
 		"working repository with the backlog above its limit archives":      {works, 2 * segmentSize, 3, 5 * gibibyte, archived},
-		"working repository with a backlog and low disk space discards WAL": {works, DiskBacklog, 3, 3 * gibibyte, discarded},
-		"working repository with low disk space but no backlog archives":    {works, DiskBacklog, 1, 3 * gibibyte, archived},
+		"working repository with a backlog and low disk space discards WAL": {works, DiskBacklog, 3, gibibyte, discarded},
+		"working repository with low disk space but no backlog archives":    {works, DiskBacklog, 1, gibibyte, archived},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFakeServer(t, tt.waiting, tt.free)

@@ -119,7 +119,11 @@ func (l *link) spare(path string) model.Bytes {
 	if err != nil {
 		return math.MaxInt64
 	}
-	return model.Bytes(free) - min(max(Reserve(model.Bytes(size)), l.bytes("min_reserve")), l.bytes("max_reserve"))
+	return model.Bytes(free) - l.reserve(size)
+}
+
+func (l *link) reserve(size uint64) model.Bytes {
+	return min(max(Reserve(model.Bytes(size)), l.bytes("min_reserve")), l.bytes("max_reserve"))
 }
 
 // run returns pgBackRest's output, or its messages as an error. A limit of 0 means none. The

@@ -161,7 +161,7 @@ func (c *Controller) RefreshFiles(ctx context.Context, steady bool) error {
 	path := filepath.Join(c.cfg.Dir, conf.GeneratedName)
 	before, _ := os.ReadFile(path) // a missing file counts as a change
 	err = errors.Join(err, serverconf.ResumeDelay(p, data))
-	inputs := configInputs{st, cluster, p.Pid, before, datadir.IsBallastReleased(data)}
+	inputs := configInputs{st, cluster, p.Pid, before, c.data.StopsWrites(data)}
 	if steady && time.Since(c.generated) < regenerateEvery && reflect.DeepEqual(inputs, c.generatedFrom) {
 		return err
 	}
