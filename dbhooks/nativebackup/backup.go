@@ -106,7 +106,7 @@ func (b *backups) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id s
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 			defer cancel()
 			_ = upload.Abort(ctx) // a later backup removes what is left
-		} else if err := repo.UpdateIndex(ctx); err != nil {
+		} else if err := errors.Join(repo.Renew(ctx), repo.UpdateIndex(ctx)); err != nil {
 			job.Notef("%v", err)
 		}
 		return err

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
@@ -135,6 +136,28 @@ func TestLostMountIsNotTakenForANewRepository(t *testing.T) {
 	n.backUp("new")
 	n.job.Repository.Name, n.job.Existed = "orders-new", false
 	must(t, n.PrepareBackups(ctx, n.job))
+}
+
+// A lifecycle rule that deletes what is older than a backup leaves all that older agents need too.
+func TestBackupRenewsTheObjectsThatAreWrittenOnce(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.job.Repository.Unencrypted = false
+	must(t, os.WriteFile(filepath.Join(n.job.Repository.SecretsDir, dbhooks.EncryptionKeyFile), []byte("correct horse"), 0o600))
+	must(t, n.PrepareBackups(t.Context(), n.job))
+	objects, _ := filepath.Glob(filepath.Join(n.job.Repository.Path, "orders", "*"))
+	if len(objects) != 2 {
+		t.Fatalf("got %v, want the key and the owner record", objects)
+	}
+	for _, name := range objects {
+		must(t, os.Chtimes(name, time.Time{}, time.Now().AddDate(-1, 0, 0)))
+	}
+	n.backUp("new")
+	for _, name := range objects {
+		if info, err := os.Stat(name); err != nil || time.Since(info.ModTime()) > time.Hour {
+			t.Errorf("%s was not renewed (%v)", name, err)
+		}
+	}
 }
 
 func TestRestoreReplacesAndPreservesData(t *testing.T) {

@@ -52,6 +52,11 @@ func WriteOwner(ctx context.Context, store Store, folder string, record OwnerRec
 	return store.Put(ctx, name, bytes.NewReader(text), int64(len(text)))
 }
 
+// RenewOwner calls Renew for the owner record in a folder of store.
+func RenewOwner(ctx context.Context, store Store, folder string) error {
+	return Renew(ctx, store, path.Join(folder, ownerName))
+}
+
 // Claim is a cluster's request to write to a repository.
 type Claim struct {
 	Cluster string

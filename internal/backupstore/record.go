@@ -42,6 +42,15 @@ func ReadJSON[T any](ctx context.Context, store Store, name string, limit int64)
 	return record, nil
 }
 
+// Renew calls store.Renew, and explains a failure.
+func Renew(ctx context.Context, store Store, name string) error {
+	if err := store.Renew(ctx, name); err != nil {
+		return fmt.Errorf("cannot renew %s in %s, so exempt it from any lifecycle rule that deletes old objects: %w",
+			name, store, err)
+	}
+	return nil
+}
+
 // encode returns a record as indented JSON. Encoding cannot fail for the record types.
 func encode(record any) []byte {
 	text, _ := json.MarshalIndent(record, "", "  ")

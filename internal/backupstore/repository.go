@@ -1,28 +1,17 @@
 package backupstore
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"slices"
-	"strings"
 
 	"filippo.io/age"
 )
 
-const (
-	keyName       = "key.age"
-	backupsFolder = "backups"
-
-	// keyWork is the scrypt work factor of a new key, which takes 32 MiB to unlock. maxKeyWork is
-	// what the age command uses, so that users can change the passphrase with it.
-	keyWork    = 15
-	maxKeyWork = 18
-)
+const backupsFolder = "backups"
 
 // ErrEmptied means that a repository that the cluster has used is gone. Creating it again would
 // split the backups and the WAL archive between two locations.
@@ -69,6 +58,7 @@ type Repository struct {
 	self     ownerRecord
 	readOnly bool
 	key      *age.X25519Identity // nil if backups are not encrypted
+	keyFile  []byte              // the key, encrypted with the passphrase
 }
 
 // Open opens the repository in store and checks its owner and passphrase.
@@ -83,6 +73,9 @@ func Open(ctx context.Context, store Store, o Options) (*Repository, error) {
 
 func (r *Repository) open(ctx context.Context, o Options) error {
 	current, err := ReadOwner[ownerRecord](ctx, r.store, "")
+	if err == nil && current.Cluster == "" && o.Access == Write && o.Existed && o.Reclaim == "" {
+		o.Reclaim, err = r.claimAsLastWriter(ctx)
+	}
 	if err == nil && current.Cluster == "" {
 		current, err = r.create(ctx, o)
 	}
@@ -107,6 +100,25 @@ func (r *Repository) open(ctx context.Context, o Options) error {
 		return err
 	}
 	return WriteOwner(ctx, r.store, "", r.self, false)
+}
+
+// claimAsLastWriter returns the Options.Reclaim for a repository that has lost its owner record:
+// this cluster's name if it has taken the newest backup, and otherwise "".
+func (r *Repository) claimAsLastWriter(ctx context.Context) (string, error) {
+	entries, err := r.List(ctx)
+	if len(entries) == 0 || entries[len(entries)-1].Cluster != r.self.Cluster {
+		return "", err
+	}
+	return r.self.Cluster, nil
+}
+
+// Renew resets the age of the objects that are written only once. After each backup, that keeps a
+// lifecycle rule from deleting them before the backup.
+func (r *Repository) Renew(ctx context.Context) error {
+	if r.readOnly {
+		return r.checkOwner(ctx)
+	}
+	return cmp.Or(RenewOwner(ctx, r.store, ""), Renew(ctx, r.store, keyName))
 }
 
 // disownLaterBackups marks as disowned the backups that other clusters made after this cluster's
@@ -181,74 +193,4 @@ func (r *Repository) checkOwner(ctx context.Context) error {
 func (r *Repository) CheckOwned(ctx context.Context) error {
 	current, err := r.readOwner(ctx)
 	return cmp.Or(err, Claim{Cluster: r.self.Cluster}.Check(current.Owner))
-}
-
-func newKey(passphrase string) ([]byte, error) {
-	//lint:ignore SA1019 Debian 12's age command must be able to restore, and has no hybrid keys.
-	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		return nil, err
-	}
-	return seal([]byte(identity.String()+"\n"), passphrase)
-}
-
-// seal encrypts a small text with a passphrase, which must not be empty.
-func seal(text []byte, passphrase string) ([]byte, error) {
-	recipient, err := age.NewScryptRecipient(passphrase)
-	if err != nil {
-		return nil, err
-	}
-	recipient.SetWorkFactor(keyWork)
-	var sealed bytes.Buffer
-	w, err := age.Encrypt(&sealed, recipient)
-	if err != nil {
-		return nil, err
-	}
-	_, err = w.Write(text)
-	err = errors.Join(err, w.Close())
-	return sealed.Bytes(), err
-}
-
-// unseal decrypts the content of the object name.
-func unseal(name string, sealed []byte, passphrase string) (text []byte, err error) {
-	identity, err := age.NewScryptIdentity(passphrase)
-	if err != nil {
-		return nil, err
-	}
-	identity.SetMaxWorkFactor(maxKeyWork)
-	plain, err := age.Decrypt(bytes.NewReader(sealed), identity)
-	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
-		return nil, fmt.Errorf("%w: on every node, use the passphrase with which the repository was created", ErrWrongKey)
-	}
-	if err == nil {
-		text, err = io.ReadAll(plain)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s is %w: %w", name, ErrDamaged, err)
-	}
-	return text, nil
-}
-
-// unlock decrypts the repository's key.
-func (r *Repository) unlock(ctx context.Context, passphrase string) error {
-	key, err := readRecord(ctx, r.store, keyName, maxRecord)
-	switch missing := errors.Is(err, fs.ErrNotExist); {
-	case missing && passphrase == "":
-		return nil
-	case missing:
-		return fmt.Errorf("%w: the repository has no key file (%s), so it was created without "+
-			"encryption or has lost its key; to encrypt future backups, choose another path", ErrWrongKey, keyName)
-	case err != nil:
-		return err
-	case passphrase == "":
-		return fmt.Errorf("%w: the repository is encrypted, but no passphrase is configured", ErrWrongKey)
-	}
-	text, err := unseal(keyName, key, passphrase)
-	if err != nil {
-		return err
-	}
-	if r.key, err = age.ParseX25519Identity(strings.TrimSpace(string(text))); err != nil {
-		return fmt.Errorf("key file %s is %w: it contains no private key in age format", keyName, ErrDamaged) // err may quote it
-	}
-	return nil
 }

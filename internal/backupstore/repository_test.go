@@ -209,3 +209,39 @@ func testUnfinishedBackups(t *testing.T, store backupstore.Store) {
 	_, err := slow.Commit(ctx, backupstore.Origin{})
 	wantError(t, err, backupstore.ErrDamaged, "is missing")
 }
+
+func testRenewal(t *testing.T, store backupstore.Store) {
+	write(t, store, "a/one", []byte("first"))
+	must(t, errors.Join(store.Renew(t.Context(), "a/one"), store.Renew(t.Context(), "a/missing")))
+	if objects, err := store.List(t.Context(), "a"); err != nil || len(objects) != 1 || string(read(t, store, "a/one")) != "first" {
+		t.Errorf("got %v, %v; want only a/one, unchanged", objects, err)
+	}
+}
+
+// The passphrase and a backup's folder suffice to restore it, and for its cluster to continue.
+func testOnlyBackupObjects(t *testing.T, store backupstore.Store) {
+	ctx := t.Context()
+	o := with(func(o *backupstore.Options) { o.Passphrase = "right" })
+	m := backUp(t, openRepository(t, store, o), map[string]int64{"data": 1000})
+	key := read(t, store, "key.age")
+	must(t, errors.Join(store.Remove(ctx, "key.age"), store.Remove(ctx, "owner.json")))
+
+	other := backupstore.Options{Cluster: "orders-2", Engine: "db", Passphrase: "right", Existed: true}
+	must(t, openRepository(t, store, other).Download(ctx, m, t.TempDir(), func(int64) {}))
+	_, err := store.Get(ctx, "key.age")
+	wantError(t, err, os.ErrNotExist, "")
+	other.Access = backupstore.Write
+	_, err = backupstore.Open(ctx, store, other)
+	wantError(t, err, backupstore.ErrNotOwner, "no owner file")
+
+	o.Existed, o.Passphrase = true, "wrong"
+	_, err = backupstore.Open(ctx, store, o)
+	wantError(t, err, backupstore.ErrWrongKey, "with which the repository was created")
+	o.Passphrase = "right"
+	backUp(t, openRepository(t, store, o), map[string]int64{"data": 1})
+	write(t, store, "key.age", key[:len(key)-1])
+	must(t, openRepository(t, store, o).Download(ctx, m, t.TempDir(), func(int64) {}))
+	if !bytes.Equal(read(t, store, "key.age"), key) { // which is the only one that older agents read
+		t.Error("key.age was not restored")
+	}
+}

@@ -9,9 +9,11 @@
 //	key.age                     the age identity, encrypted with the user's passphrase
 //	secrets.age                 the database CA and password, encrypted likewise
 //	backups/ID/NAME.zst.age     a file of a backup; NAME.zst in a repository without a key
+//	backups/ID/backup-key.age   a copy of key.age
 //	backups/ID/manifest.json    sizes and digests; written last, and removed first
 //
-// A backup exists if and only if its manifest does.
+// A backup exists if and only if its manifest does. It is restored from its own folder and the
+// passphrase alone, because a bucket's lifecycle rule deletes objects by their age.
 package backupstore
 
 import (
@@ -27,6 +29,9 @@ type Store interface {
 	Put(ctx context.Context, name string, content io.Reader, size int64) error
 	// Create stores a small object, or fails with fs.ErrExist if the name is taken.
 	Create(ctx context.Context, name string, content []byte) error
+	// Renew resets the age of a small object, without undoing a concurrent Put. It succeeds if the
+	// object does not exist.
+	Renew(ctx context.Context, name string) error
 	// Get opens an object, or fails with fs.ErrNotExist.
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
 	// List returns the objects below the folder, in any order.

@@ -136,6 +136,7 @@ func testStore(t *testing.T, newStore func(*testing.T) backupstore.Store) {
 		"objects": testObjects, "interrupted uploads": testInterruptedUploads,
 		"round trip": testRoundTrip, "passphrases": testPassphrases, "owners": testOwners,
 		"damage": testDamage, "unfinished backups": testUnfinishedBackups,
+		"renewal": testRenewal, "only a backup's objects": testOnlyBackupObjects,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, newStore(t)) })
 	}

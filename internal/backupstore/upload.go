@@ -120,6 +120,9 @@ func (r *Repository) commit(ctx context.Context, m Manifest) error {
 	if len(m.Files) == 0 {
 		return errors.New("the database produced no backup files")
 	}
+	if err := r.storeKey(ctx, path.Join(backupsFolder, m.ID, keyCopyName)); err != nil {
+		return err
+	}
 	objects, err := r.store.List(ctx, path.Join(backupsFolder, m.ID))
 	if err != nil {
 		return err

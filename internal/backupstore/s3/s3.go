@@ -150,21 +150,47 @@ func (s *Store) Create(ctx context.Context, name string, content []byte) error {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	var ifAbsent minio.PutObjectOptions
+	ifAbsent.SetMatchETagExcept("*")
+	if err = s.putIf(ctx, name, content, ifAbsent); minio.ToErrorResponse(err).StatusCode == http.StatusPreconditionFailed {
+		return fmt.Errorf("%s: %w", name, fs.ErrExist)
+	}
+	return s.explain(err)
+}
+
+// Renew implements backupstore.Store by writing the object again. On a service that has no
+// conditional writes, that can undo a Put that falls between the two requests.
+func (s *Store) Renew(ctx context.Context, name string) error {
+	body, object, _, err := minio.Core{Client: s.client}.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
+	if err == nil {
+		defer body.Close()
+		var content []byte
+		if content, err = io.ReadAll(body); err == nil {
+			var ifUnchanged minio.PutObjectOptions
+			ifUnchanged.SetMatchETag(object.ETag)
+			err = s.putIf(ctx, name, content, ifUnchanged)
+		}
+	}
+	if response := minio.ToErrorResponse(err); response.Code == minio.NoSuchKey ||
+		response.StatusCode == http.StatusPreconditionFailed { // the concurrent Put has renewed it
+		return nil
+	}
+	return s.explain(err)
+}
+
+// putIf stores a small object under a condition, or without it if the service rejects conditions.
+func (s *Store) putIf(ctx context.Context, name string, content []byte, condition minio.PutObjectOptions) error {
 	put := func(options minio.PutObjectOptions) error {
 		options.SendContentMd5 = true
 		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(content),
 			int64(len(content)), options)
 		return err
 	}
-	var ifAbsent minio.PutObjectOptions
-	ifAbsent.SetMatchETagExcept("*")
-	switch err = put(ifAbsent); minio.ToErrorResponse(err).StatusCode {
-	case http.StatusPreconditionFailed:
-		return fmt.Errorf("%s: %w", name, fs.ErrExist)
-	case http.StatusNotImplemented:
-		err = put(minio.PutObjectOptions{})
+	err := put(condition)
+	if minio.ToErrorResponse(err).StatusCode == http.StatusNotImplemented {
+		return put(minio.PutObjectOptions{})
 	}
-	return s.explain(err)
+	return err
 }
 
 // Get implements backupstore.Store.

@@ -250,8 +250,13 @@ func (j *Job) awaitInheritedSegments(ctx context.Context, in session.Info) {
 // CreateBackup implements dbhooks.BackupEngine.
 func (m *Manager) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id string, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
-		id, err = j.create(ctx)
-		return err
+		if id, err = j.create(ctx); err != nil {
+			return err
+		}
+		if err := j.renewOlderObjects(ctx, id); err != nil {
+			j.Notef("%v", err)
+		}
+		return nil
 	})
 	return id, err
 }

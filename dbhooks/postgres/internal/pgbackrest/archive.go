@@ -108,6 +108,9 @@ func (a Archive) read(ctx context.Context, consume func(io.Reader) error, name s
 	return err
 }
 
+// HistoryPathOf returns where the repository has the history file of a segment's timeline.
+func (a Archive) HistoryPathOf(segment string) string { return a.path + "/" + segment[:8] + ".history" }
+
 // History returns the history file of a timeline.
 func (a Archive) History(ctx context.Context, timeline uint32) (string, error) {
 	var text bytes.Buffer
