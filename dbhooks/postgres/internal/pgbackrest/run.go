@@ -223,8 +223,14 @@ func (t *Tool) backup(ctx context.Context, full bool, args ...string) (label str
 	if full {
 		kind = "--type=full"
 	}
+	zone, err := t.labelZone(ctx)
+	if err != nil {
+		return "", err
+	}
+	zoned := *t
+	zoned.Env = append(slices.Clip(t.Env), "TZ="+zone)
 	var log child.Tail
-	if err := t.run(ctx, &log, "backup", append(args, kind, "--log-level-console=info")...); err != nil {
+	if err := zoned.run(ctx, &log, "backup", append(args, kind, "--log-level-console=info")...); err != nil {
 		return "", err
 	}
 	m := regexp.MustCompile(`new backup label = (\S+)`).FindStringSubmatch(log.String())
