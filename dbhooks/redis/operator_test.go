@@ -373,7 +373,7 @@ func TestSwitchoverIsBlockedIfCandidateWouldServeWorse(t *testing.T) {
 
 	replica.command("ACL SETUSER default >new")
 	replica.password.Store("new")
-	check("both passwords work", replica.Engine, "")
+	check("the candidate also accepts a password that the primary may have revoked", replica.Engine, "other passwords")
 	replica.command("CONFIG SET requirepass new")
 	check("another password", replica.Engine, "password")
 	restarted := replica.cfg

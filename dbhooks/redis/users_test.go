@@ -60,6 +60,16 @@ func TestSwitchoverOrRestartThatWouldLoseACLUsersIsBlocked(t *testing.T) {
 	primary.command("ACL SETUSER app >secret2")
 	expect(replica, switchover, `"app" has other passwords`)
 	expect(primary, restart, `"app" has other passwords`)
+
+	// Neither may bring back a login that was revoked on the primary.
+	replica.command("ACL SETUSER app >secret2")
+	primary.command("ACL SETUSER app <secret")
+	expect(replica, switchover, `"app" has other passwords`)
+	primary.command("ACL DELUSER app")
+	expect(replica, switchover, `"app" is additional`)
+	expect(primary, restart, `"app" is additional`)
+	replica.command("ACL DELUSER app")
+	expect(replica, switchover, "[]")
 }
 
 func TestFailedComparisonOfACLUsersIsNotAnEmptyAnswer(t *testing.T) {

@@ -16,7 +16,7 @@ type aclUsers map[string]user
 
 type user struct {
 	anyPassword bool
-	passwords   []string
+	passwords   []string // hashes, sorted
 	patterns    []string // of keys and channels, sorted
 	commands    []string // and all other rules, sorted
 }
@@ -53,34 +53,32 @@ func parseRules(rules []string) (u user) {
 	return u
 }
 
-// acceptsPasswordsOf reports whether every login that other accepts also works for u.
-func (u user) acceptsPasswordsOf(other user) bool {
-	return u.anyPassword || !other.anyPassword && !slices.ContainsFunc(other.passwords, func(hash string) bool {
-		return !slices.Contains(u.passwords, hash)
-	})
-}
-
 // maxListed limits the length of a description, which may be committed to the Raft log.
 const maxListed = 5
 
-// lostUsers describes the users whose clients could fail after moving from one server to another,
-// or returns "". Command rules count only within a release series, because each series has its own
-// way of listing the same permissions.
-func lostUsers(from, to aclUsers, sameSeries bool) string {
-	var lost []string
+// changedUsers describes the users whose clients could fail after moving from one server to
+// another, or whose revoked logins would work again, or returns "". Command rules count only within
+// a release series, because each series has its own way of listing the same permissions.
+func changedUsers(from, to aclUsers, sameSeries bool) string {
+	var changes []string
 	for _, name := range slices.Sorted(maps.Keys(from)) {
 		want := from[name]
 		switch got, ok := to[name]; {
 		case !ok:
-			lost = append(lost, fmt.Sprintf("%q is missing or disabled", name))
-		case !got.acceptsPasswordsOf(want):
-			lost = append(lost, fmt.Sprintf("%q has other passwords", name))
+			changes = append(changes, fmt.Sprintf("%q is missing or disabled", name))
+		case got.anyPassword != want.anyPassword, !slices.Equal(got.passwords, want.passwords):
+			changes = append(changes, fmt.Sprintf("%q has other passwords", name))
 		case !slices.Equal(got.patterns, want.patterns), sameSeries && !slices.Equal(got.commands, want.commands):
-			lost = append(lost, fmt.Sprintf("%q has other permissions", name))
+			changes = append(changes, fmt.Sprintf("%q has other permissions", name))
 		}
 	}
-	if more := len(lost) - maxListed; more > 0 {
-		lost = append(lost[:maxListed], fmt.Sprintf("and %d more", more))
+	for _, name := range slices.Sorted(maps.Keys(to)) {
+		if _, ok := from[name]; !ok {
+			changes = append(changes, fmt.Sprintf("%q is additional", name))
+		}
 	}
-	return strings.Join(lost, ", ")
+	if more := len(changes) - maxListed; more > 0 {
+		changes = append(changes[:maxListed], fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(changes, ", ")
 }

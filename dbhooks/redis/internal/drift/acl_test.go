@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestUsersLostOnRestart(t *testing.T) {
+func TestChangedUsers(t *testing.T) {
 	const app = "user app on #aa ~a:* resetchannels -@all +get +set"
 	for _, test := range []struct {
 		old, new   string
@@ -14,18 +14,18 @@ func TestUsersLostOnRestart(t *testing.T) {
 	}{
 		{"+get +set", "+set +get", true, ""},
 		{"on", "on sanitize-payload", true, ""},
-		{"#aa", "#bb #aa", true, ""},
-		{"#aa", "nopass", true, ""},
+		{"#aa", "#bb #aa", true, `"app" has other passwords`},
+		{"#aa", "nopass", true, `"app" has other passwords`},
 		{"#aa", "#bb", true, `"app" has other passwords`},
 		{"on", "off", true, `"app" is missing or disabled`},
-		{"app", "other", true, `"app" is missing or disabled`},
+		{"app", "unused", true, `"app" is missing or disabled, "unused" is additional`},
 		{"+set", "", true, `"app" has other permissions`},
 		{"-@all +get +set", "alldbs -@all +@string", false, ""},
 		{"~a:*", "~b:*", false, `"app" has other permissions`},
 	} {
 		from, _ := parseACL([]string{app, "user unused off"})
 		to, err := parseACL([]string{strings.Replace(app, test.old, test.new, 1)})
-		if got := lostUsers(from, to, test.sameSeries); got != test.want || err != nil {
+		if got := changedUsers(from, to, test.sameSeries); got != test.want || err != nil {
 			t.Errorf("%+v: got %q, %v", test, got, err)
 		}
 	}

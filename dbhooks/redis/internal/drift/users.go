@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
+	"ferryman/dbhooks/redis/internal/conf"
 	"ferryman/dbhooks/redis/internal/info"
 	"ferryman/dbhooks/redis/internal/serverconf"
 	"ferryman/dbhooks/redis/internal/session"
@@ -24,7 +26,7 @@ func (w *Watcher) listUsers(ctx context.Context, c *session.Client) (aclUsers, e
 	return users, err
 }
 
-// UnreplicatedUsers reports the users of a replica's primary that its promotion would lock out.
+// UnreplicatedUsers reports the users that a replica's promotion would lock out or bring back.
 func (w *Watcher) UnreplicatedUsers(ctx context.Context, replica *session.Client, in info.Fields) ([]string, error) {
 	if !in.Streaming() {
 		return nil, nil
@@ -45,39 +47,44 @@ func (w *Watcher) UnreplicatedUsers(ctx context.Context, replica *session.Client
 		return nil, err
 	}
 	got, err := w.listUsers(ctx, replica)
-	lost := lostUsers(want, got, primary.Build().String() == in.Build().String())
+	lost := changedUsers(want, got, primary.Build().String() == in.Build().String())
 	if err != nil || lost == "" {
 		return nil, err
 	}
 	return []string{fmt.Sprintf("this replica's ACL users differ from the primary's (%s); Redis does not "+
-		"replicate users, so run the same `ACL SETUSER` on every node", lost)}, nil
+		"replicate users, so run the same `ACL SETUSER` or `ACL DELUSER` on every node", lost)}, nil
 }
 
-// UnsavedUsers reports the users that a restart with the given parameters would lock out.
+// UnsavedUsers reports the users that a restart with the given parameters would lock out or bring
+// back.
 func (w *Watcher) UnsavedUsers(ctx context.Context, c *session.Client, program string, parameters map[string]string) ([]string, error) {
 	running, err := w.listUsers(ctx, c)
-	delete(running, "default") // each start sets its password
-	if err != nil || len(running) == 0 {
+	if err != nil {
 		return nil, err
 	}
+	delete(running, "default") // each start sets its password
 	lines, _, err := w.config.Directives(parameters)
-	if err != nil {
+	definesUsers := func(d conf.Directive) bool { return d.Name == "user" || d.Name == "aclfile" }
+	if len(running) == 0 && !slices.ContainsFunc(lines, definesUsers) {
+		return nil, nil // DescribeNextStart reports an invalid configuration
+	} else if err != nil {
 		return nil, err
 	}
 	var saved aclUsers
 	wrong, err := serverconf.Trial(ctx, w.cfg, program, lines, func(ctx context.Context, c *session.Client) (_ string, err error) {
 		saved, err = w.listUsers(ctx, c)
+		delete(saved, "default")
 		return "", err
 	})
 	if wrong != "" { // the server's message may quote a rule with a password
 		return nil, errors.New("the server would not start with its configuration and ACL files")
 	}
-	lost := lostUsers(running, saved, true)
+	lost := changedUsers(running, saved, true)
 	if err != nil || lost == "" {
 		return nil, err
 	}
 	return []string{fmt.Sprintf("a restart would change the ACL users (in the configuration, %s); on every node, "+
-		"define them in database.config_file, or run `ACL SAVE` if Redis has an aclfile", lost)}, nil
+		"make the same change in database.config_file, or run `ACL SAVE` if Redis has an aclfile", lost)}, nil
 }
 
 // unsavedUsers is the answer to whether a restart would lose users.
