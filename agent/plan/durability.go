@@ -109,17 +109,20 @@ func changeSyncOwner(c *facts.Cluster, p *proposal, manages bool) {
 	p.transition(model.Transition{Kind: model.TransitionManageSync, ManagesSync: manages})
 }
 
-// unblockHeldCommits lowers the number of synchronous replicas during a freeze or pause, so that
-// commits do not wait for absent replicas. A pause turns the default setting off, because the
-// agents may be stopped next.
-func unblockHeldCommits(c *facts.Cluster, p *proposal) {
+// adaptHeldDurability lets preferred durability follow the replicas during a freeze: commits do not
+// wait for absent replicas, and are confirmed again once those return. A pause only lowers the
+// setting, and turns the default one off, because the agents may be stopped next.
+func adaptHeldDurability(c *facts.Cluster, p *proposal) {
 	in := c.PrimaryService().Current()
 	relaxed := c.Durability == model.DurabilityPreferred || c.State.HasDefaultDurability()
 	if !c.State.ManagesSync || !relaxed || !shouldManageSync(c) || !in.Running || !in.Writable ||
 		facts.RoleChange(c) != "" || c.Steps.IsBecomingWritable(c.State.Primary.Node) {
 		return
 	}
-	if in.Unobservable != "" {
+	if n, ok := c.Node(c.State.Primary.Node); ok && c.State.Unmanaged == nil {
+		applyDurability(c, p, n)
+		commitSyncSet(c, p)
+	} else if in.Unobservable != "" {
 		lowerUnobservedDurability(c, p, facts.SyncSetting(c, c.Confirms))
 	} else if count := facts.PreferredCount(c); count < in.SyncReplicas {
 		attemptSync(c, p, facts.SyncSetting(c, count))

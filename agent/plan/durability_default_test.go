@@ -57,6 +57,7 @@ func TestDefaultDurability(t *testing.T) {
 		{"it waits only briefly", promoted(6 * time.Second), "sync n1 0", ""},
 		{"a freeze keeps a replica that is connected", byDefault(1, "n2").with(frozen), "", "frozen"},
 		{"a freeze does not wait for absent replicas", byDefault(1).with(frozen), "sync n1 0", "frozen"},
+		{"a freeze lets a replica confirm again", byDefault(0, "n2").with(frozen), "sync n1 1", "frozen unprotected-writes"},
 		{"a pause turns it off", byDefault(1, "n2", "n3").with(paused), "sync n1 0", "unmanaged"},
 		{"a pause leaves the operator's own setting", byDefault(1, "n2", "n3").with(paused).ownedBy(model.SyncByServer), "", "unmanaged"},
 	})

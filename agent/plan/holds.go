@@ -34,17 +34,15 @@ func holdOwner(h *model.Hold) string {
 }
 
 // keepFrozenPrimary keeps Ferryman's own fencing from disabling the primary of a frozen cluster. It
-// extends the lease for a stop of the agent, restarts a fenced database and lets a running one
+// manages the lease across stops of agents, restarts a fenced database and lets a running one
 // accept writes. A database that an operator stopped stays down.
 func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	n, ok := c.Node(c.State.Primary.Node)
 	if !ok || !n.View.Reachable || facts.RoleChange(c) != "" {
 		return
 	}
-	if c.LeaseEnforced() {
-		manageLease(c, p, n)
-		p.steps = nil
-	}
+	manageLease(c, p, n)
+	p.steps = nil
 	switch svc := c.PrimaryService(); {
 	case svc.Up():
 		restorePrimary(c, p, n)
@@ -62,10 +60,14 @@ func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 // observeDuringPause keeps the state in line with what an operator does by hand. The primary may be
 // gone by the end of the pause, and a failover must then know whether commits were synchronous.
 func observeDuringPause(c *facts.Cluster, p *proposal) {
+	if n, ok := c.Node(c.State.Primary.Node); ok {
+		commitSyncCount(c, p, n)
+	}
+}
+
+// endHeldMaintenance records the return of agents during a freeze or pause.
+func endHeldMaintenance(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Nodes {
-		if n.Primary {
-			commitSyncCount(c, p, n)
-		}
 		if n.Member.Want == model.WantMaintenance {
 			endMaintenance(c, p, n)
 		}

@@ -70,11 +70,15 @@ func TestLeaseIsOfferedEnforcedAndReleased(t *testing.T) {
 	agents := func(x *sit) *sit {
 		return x.rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 })
 	}
+	frozen := func(x *sit) *sit { return x.with(func(s *model.State) { s.Frozen = &model.Hold{} }) }
 	bare := calm(3).lease(5*second, 5*second, true)
 	bare.s.Accepted = nil
 	t.Run("activation", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
+			{"a freeze does not keep the lease from being offered", frozen(automatic(3)), "lease n1 5s of 5s", "frozen"},
+			{"a freeze does not keep the lease from being enforced", frozen(held()), "lease n1 5s of 5s enforced", "frozen"},
+			{"a freeze does not keep a returned agent in maintenance", frozen(automatic(3)).member("n1", maintenance(time.Hour)).view("n1", func(v *model.NodeView) { v.Status.BootID = "b2" }), "want n1 active", "frozen"},
 			{"manual mode offers no lease", calm(3), "", "complete"},
 			{"manual mode releases an existing lease", calm(3).lease(5*second, 5*second, true), "lease", ""},
 			{"the lease is kept without a desired state", bare, "", "no-document"},
