@@ -243,7 +243,8 @@ func (c *realCluster) restoreOneTable(job dbhooks.BackupJob) {
 // program.
 var rondbPrograms = map[string]string{
 	"ndb_mgmd": `grep -qi '^AutomaticMemoryConfig=false' config.ini || { echo it would take all memory; exit 1; }
-		sed -i '/^AutomaticMemoryConfig=/Id' config.ini`,
+		grep -qiE '^SchemaMemory=[0-9]{9,}$' config.ini || { echo error 2341; exit 1; }
+		sed -i '/^AutomaticMemoryConfig=/Id; /^SchemaMemory=/Id' config.ini`,
 	"ndb_restore": `[[ $* != *--restore-data* || $* = *allow-unique-indexes* ]] || { echo unique indexes; exit 1; }`,
 	"ndbmtd":      "", "ndb_show_tables": "", "ndb_drop_table": "",
 }

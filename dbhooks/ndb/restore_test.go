@@ -155,6 +155,9 @@ func TestVerificationOfRonDBRespectsItsMemory(t *testing.T) {
 	if limits["maxnooftables"] != "9000" || limits["maxnooftriggers"] != backup.AutomaticLimits["maxnooftriggers"] {
 		t.Errorf("got %v, want the cluster's own limits, or else RonDB's", limits)
 	}
+	if got, want := limits["schemamemory"], fmt.Sprint(432<<20); got != want {
+		t.Errorf("got SchemaMemory %q for 9000 tables, want %s; with less than 128M, RonDB does not start", got, want)
+	}
 	c := newFakeCluster(t, product.RonDB, 1)
 	c.create("backup/node-1/BACKUP-9/a", "")
 	d := c.engine.(*dataNode)

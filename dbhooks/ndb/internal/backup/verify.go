@@ -95,7 +95,28 @@ func PlanScratch(p product.Product, own configini.Params) scratchPlan {
 			plan.Parameters[name] = value
 		}
 	}
+	if p.IsMemoryAutomatic(own) {
+		plan.fitSchemaMemory()
+	}
 	return plan
+}
+
+// automaticSchemaMemory is a little more than RonDB computes for AutomaticLimits.
+const automaticSchemaMemory = 384 << 20
+
+// fitSchemaMemory raises SchemaMemory in proportion to the limits. Without automatic memory, RonDB
+// leaves it at 16 MB, and a data node whose limits need more aborts at its start.
+func (plan *scratchPlan) fitSchemaMemory() {
+	size := func(of configini.Params, name string) uint64 {
+		n, _ := configini.ParseSize(of[name]) // the temporary ndb_mgmd reports an invalid value
+		return n
+	}
+	memory := size(plan.Parameters, "schemamemory")
+	for name := range AutomaticLimits {
+		memory = max(memory, automaticSchemaMemory*size(plan.Parameters, name)/size(AutomaticLimits, name))
+	}
+	plan.Parameters["schemamemory"] = fmt.Sprint(memory)
+	plan.overhead += model.Bytes(memory - min(memory, automaticSchemaMemory))
 }
 
 // CheckSnapshot implements dbhooks.Snapshotter. A verification loads the backup into a scratch
