@@ -75,6 +75,20 @@ func TestDefaultDurabilityChoosesItsReplicas(t *testing.T) {
 	zones := func(x *sit) *sit { return x.member("n1", zone("a")).member("n2", zone("a")).member("n3", zone("b")) }
 	confirmedBy := func(of ...string) func(*instance) { return func(in *instance) { in.SyncOf = of } }
 	farAhead := func(in *instance) { in.Position = 1 << 30 }
+	stalled := func(in *instance) { in.CommitsStalled = true }
+	fellBack := func(times int) *sit {
+		all := []string{"n1:5000", "n2:5000", "n3:5000"}
+		x := zones(byDefault(1, "n2", "n3").instance("n1", confirmedBy(all...)))
+		for range times {
+			for _, of := range [][]string{{"n1:5000", "n3:5000"}, all} {
+				x.did(model.OpSync, "n1", func(st *step) { st.Since, st.Args.Sync = t0.Add(-10*time.Second), &model.Sync{Replicas: 1, Of: of} })
+			}
+		}
+		return x
+	}
+	if x := fellBack(2); acts(plan.Next(x.s, x.v, t0)) != "" {
+		t.Errorf("soon after a second failure of the other zone: got %q, want no change", acts(plan.Next(x.s, x.v, t0)))
+	}
 	readOnly := func(in *instance) { in.Writable, in.Healthy = false, false }
 	for name, tt := range map[string]struct {
 		x     *sit
@@ -91,6 +105,11 @@ func TestDefaultDurabilityChoosesItsReplicas(t *testing.T) {
 		"another zone takes over again only when it has caught up": {
 			zones(byDefault(0, "n2", "n3").instance("n1", confirmedBy("n1:5000", "n2:5000")).instance("n1", farAhead).instance("n2", farAhead)),
 			model.OpSync, 1, []string{"n1:5000", "n2:5000", "n3:5000"}},
+		"the primary's zone confirms if the others stall": {
+			zones(byDefault(1, "n2", "n3").instance("n1", confirmedBy("n1:5000", "n3:5000")).instance("n1", stalled)),
+			model.OpSync, 1, []string{"n1:5000", "n2:5000", "n3:5000"}},
+		"another zone takes over again after its first failure": {
+			fellBack(1), model.OpSync, 1, []string{"n1:5000", "n3:5000"}},
 		"a replica whose database is down leaves the set": {
 			byDefault(1, "n2").down("n3", 6*time.Second), model.OpSync, 1, []string{"n1:5000", "n2:5000"}},
 		"an unreachable replica leaves the set": {

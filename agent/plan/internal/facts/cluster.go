@@ -223,19 +223,55 @@ func (c *Cluster) SyncsAcrossZones(primary model.NodeID) bool {
 const FollowableLag = 16 << 20
 
 // canConfirmAlone reports whether commits can do with the member id in place of the replicas in the
-// primary's zone. Once those have taken over, it must first catch up.
+// primary's zone. Once those have taken over, it must first catch up. If they have had to do so
+// repeatedly, it must also have been healthy for a while, because each of its failures stalls commits.
 func (c *Cluster) canConfirmAlone(id model.NodeID) bool {
 	s, primary := &c.State, c.PrimaryService().LastKnown()
-	if c.isAbsentReplica(id) {
+	n := upgrade.Node{Member: s.Members[id], View: c.View.Nodes[id]}
+	switch {
+	case c.isAbsentReplica(id):
 		return false
+	case !c.namesPrimaryZone(primary.SyncOf):
+		return !primary.CommitsStalled || id == s.Primary.Node
+	case !primary.Writable || id == s.Primary.Node:
+		return ancestry.Lead(primary.Place(), c.ServiceOn(n).LastKnown().Place()) <= FollowableLag
 	}
-	svc, _ := c.View.Nodes[id].Status.Service(s.Primary.Slot)
-	for other, m := range s.Members {
-		if other != s.Primary.Node && !c.inOtherZone(other, s.Primary.Node) && hasAddressIn(m, primary.SyncOf) {
-			return ancestry.Lead(primary.Place(), svc.LastKnown().Place()) <= FollowableLag
+	fallbacks, last := c.zoneFallbacks()
+	steady := !n.View.HealthySince.IsZero() && c.Now.Sub(Later(last, n.View.HealthySince)) >= zoneProbation
+	return IsCaughtUp(c, n) && (fallbacks < 2 || steady)
+}
+
+// After the second fallback to the primary's zone within zoneWindow, another zone must be healthy
+// for zoneProbation before commits depend on it again.
+const (
+	zoneWindow    = 10 * time.Minute
+	zoneProbation = time.Minute
+)
+
+// zoneFallbacks returns how often replicas in the primary's zone have recently begun to confirm its
+// commits in place of those in other zones, and when they last did.
+func (c *Cluster) zoneFallbacks() (count int, last time.Time) {
+	wasRemote := false
+	for _, st := range c.Steps.SyncSettings() {
+		local := c.namesPrimaryZone(st.Args.Sync.Of)
+		if local && wasRemote && c.Now.Sub(st.Since) < zoneWindow {
+			count, last = count+1, st.Since
+		}
+		wasRemote = !local
+	}
+	return count, last
+}
+
+// namesPrimaryZone reports whether addresses has a replica that is not in another zone than the
+// primary.
+func (c *Cluster) namesPrimaryZone(addresses []string) bool {
+	primary := c.State.Primary.Node
+	for id, m := range c.State.Members {
+		if id != primary && !c.inOtherZone(id, primary) && hasAddressIn(m, addresses) {
+			return true
 		}
 	}
-	return true
+	return false
 }
 
 // isAbsentReplica reports whether the member id is not connected to the primary or, if that is too

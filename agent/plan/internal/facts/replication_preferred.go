@@ -1,6 +1,8 @@
 package facts
 
 import (
+	"slices"
+
 	"ferryman/agent/state/ancestry"
 	"ferryman/model"
 	"ferryman/upgrade"
@@ -51,8 +53,22 @@ func PreferredCount(c *Cluster) int {
 		present := IsConnected(c, n) && c.UnreachableFor(n) < c.LeaseTTL().Std() || justPromoted && n.View.Reachable
 		return present && !n.Primary && n.Settings.Synchronous() && !isStopping(c, n)
 	})
-	if primary.CommitsStalled {
+	if primary.CommitsStalled && !hasUntriedReplica(c) {
 		return min(c.Confirms, available, max(0, primary.SyncReplicas-1))
 	}
 	return min(c.Confirms, available, max(primary.SyncReplicas, CaughtUpReplicas(c)))
+}
+
+// hasUntriedReplica reports whether a replica that the primary does not count yet, or has only just
+// begun to count, may end a stall of its commits.
+func hasUntriedReplica(c *Cluster) bool {
+	primary := c.State.Primary
+	counted := c.PrimaryService().LastKnown().SyncOf
+	if _, fellBack := c.zoneFallbacks(); c.Now.Sub(fellBack) < SurveyPatience {
+		return true
+	}
+	return counted != nil && !c.Steps.LastAttemptFailed(primary.Node, primary.Slot, model.OpSync) &&
+		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+			return !n.Primary && n.Settings.Synchronous() && IsConnected(c, n) && !hasAddressIn(n.Member, counted)
+		})
 }

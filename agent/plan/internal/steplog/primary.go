@@ -222,3 +222,17 @@ func (l Log) SlotReportsAfter(promotion *model.Step) Attempts {
 		return st.ID > promotion.ID && st.Node != promotion.Node && !st.Open() && len(st.Outcome.Result.Slots) > 0
 	})
 }
+
+// SyncSettings returns the successful steps that have set the primary's synchronous replicas in
+// this epoch, oldest first. The oldest may have been trimmed.
+func (l Log) SyncSettings() (all []*model.Step) {
+	primary := l.state.Primary
+	for i := range l.state.Steps {
+		st := &l.state.Steps[i]
+		if st.Node == primary.Node && st.Args.Sync != nil && (st.Op == model.OpSync || st.Op == model.OpPromote) &&
+			!st.Since.Before(primary.Since) && st.Outcome.Done() {
+			all = append(all, st)
+		}
+	}
+	return all
+}
