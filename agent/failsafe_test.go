@@ -138,7 +138,7 @@ func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 		synctest.Wait() // Isolate cuts only the links to running agents
 		l.links.Isolate(primary.cfg.Node.Address)
 		l.until("a leader", time.Minute, func(model.Report) bool { return true })
-		l.mustAsk(model.Request{Kind: model.RequestFailover, Dead: true})
+		l.mustAsk(model.Request{Kind: model.RequestFailover, Dead: true, Consent: model.ConsentTo(model.CostLostWrites)})
 		l.replaced(before, 5*time.Minute)
 		l.checkInvariants()
 	})

@@ -15,7 +15,7 @@ import (
 func TestLeaderJudgesRequests(t *testing.T) {
 	inLab(t, 74, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()
-		old, dead := l.primary(before), model.Request{Kind: model.RequestFailover, Dead: true, By: "a script"}
+		old, dead := l.primary(before), model.Request{Kind: model.RequestFailover, Dead: true, Consent: model.ConsentTo(model.CostLostWrites), By: "a script"}
 		time.Sleep(time.Minute) // the epoch is no longer new
 		l.requireRefusal(dead, "accepts writes")
 

@@ -8,6 +8,9 @@ import (
 // FormatCauses is the first state format that has a FailoverCause.
 const FormatCauses = 5
 
+// FormatLossConsent is the first state format that has Failover.KeepsWrites.
+const FormatLossConsent = 8
+
 // FailoverCause marks a failover that avoids electing the old primary again.
 type FailoverCause string
 
@@ -34,6 +37,9 @@ type Failover struct {
 	To NodeID `json:"to,omitempty"`
 	// Dead reports that the operator confirmed that the old primary is down.
 	Dead bool `json:"dead,omitempty"`
+	// KeepsWrites reports that the operator has not accepted CostLostWrites, so the failover waits
+	// until a node is proven to have every acknowledged write. It requires FormatLossConsent.
+	KeepsWrites bool `json:"keepsWrites,omitempty"`
 	// Proof says how the old primary is known to be fenced, and is empty until then. Survey is the
 	// ID of the first step after that; only the positions reported from that step on count.
 	Proof  string `json:"fenced,omitempty"`

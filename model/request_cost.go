@@ -86,12 +86,14 @@ func (c Consent) Covers(kind CostKind) bool {
 // are its purpose, or that lose nothing. Never add a cost to those.
 func (r Request) Consents() Consent {
 	switch {
+	case r.Kind == RequestFailover && r.AcceptLoss: // each of its flags names a consent
+		return r.Consent.With(CostLostWrites, CostSplitBrain)
+	case r.Kind == RequestFailover && r.Dead:
+		return r.Consent.With(CostSplitBrain)
 	case r.Consent != "":
 		return r.Consent
 	case r.Kind == RequestSwitchover, r.Kind == RequestScheduleSwitchover, r.Kind == RequestRestartNode:
 		return ConsentTo(CostInterruptedClone)
-	case r.Kind == RequestFailover:
-		return ConsentTo(CostLostWrites, CostSplitBrain)
 	case r.Kind == RequestLeave:
 		return ConsentTo(CostWeakQuorum)
 	case r.Kind == RequestUnmanage, r.Kind == RequestFreeze, r.Kind == RequestUnfreeze:

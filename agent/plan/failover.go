@@ -59,6 +59,9 @@ func runFailover(c *facts.Cluster, p *proposal) {
 		late := f.lateAfterRestart()
 		p.wait("survey", late.ID(), "all databases have been down, so the failover is waiting up to %s for %s, "+
 			"which may have later writes", restartPatience, late.Name())
+	case v.Outcome == election.Promote && f.KeepsWrites && f.election.MayLoseWrites(v.Node):
+		f.verdict.Reason = c.Name(v.Node) + " is not known to have every acknowledged write"
+		f.askOperator(p)
 	case v.Outcome == election.Promote:
 		f.commit(p)
 	case v.Outcome == election.CatchUp:

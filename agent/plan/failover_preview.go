@@ -46,6 +46,27 @@ func PreviewForcedFailover(r model.Report, named model.NodeID) (string, error) {
 		c.PrimaryName(), to.Name(), strings.Join(append([]string{loss}, primary.Unreplicated...), ", and ")), nil
 }
 
+// PreviewFailoverLoss describes the acknowledged writes that a failover from a failed primary could
+// lose, or returns "" if it is proven to lose none. named is the operator's choice, if any.
+func PreviewFailoverLoss(r model.Report, named model.NodeID) string {
+	c := facts.New(r.State, hideSuperseded(r.State, r.View), r.Time)
+	e := candidates.RehearseRequested(c, named)
+	v, heir := e.Verdict(), "the new primary"
+	if v.Node != "" {
+		heir = c.Name(v.Node)
+	}
+	why := "too few replicas can prove that it has all of them"
+	switch {
+	case v.Outcome == election.Promote && !e.MayLoseWrites(v.Node):
+		return ""
+	case c.State.Primary.SyncReplicas == 0:
+		why = c.PrimaryName() + " was committing without a synchronous replica"
+	case v.Outcome != election.Promote && v.Reason != "":
+		why = v.Reason
+	}
+	return fmt.Sprintf("writes that %s has not received will be lost, even if they were acknowledged (%s)", heir, why)
+}
+
 // CheckFailoverDelay returns an error that wraps model.ErrRefused if a failover would have to wait
 // for the extended lease of an unreachable primary.
 func CheckFailoverDelay(r model.Report) error {

@@ -69,7 +69,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 			}
 			return nil
 		})
-		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, Dead: true}); err != nil {
+		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, Dead: true, Consent: model.ConsentTo(model.CostLostWrites)}); err != nil {
 			t.Fatal(err)
 		}
 	}

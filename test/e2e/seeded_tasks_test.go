@@ -200,7 +200,7 @@ func (s seededStep) killPrimary() {
 		})
 		// Submit the request directly. `ferryman failover` would wait until commits succeed, and
 		// they need the killed host as a synchronous replica.
-		s.submit(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
+		s.submit(s.t, model.Request{Kind: model.RequestFailover, Dead: true, Consent: model.ConsentTo(model.CostLostWrites), By: "a test"})
 		s.awaitWith(s.t, longWait, "the failover", func(r model.Report) error {
 			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {
 				return errors.New("it has not finished")

@@ -76,7 +76,7 @@ func (s postgresCluster) powerOffWithUnloggedTable(t *testing.T, rec *harness.Re
 	if reason := s.awaitWait(t, "failover-postponed"); !strings.Contains(reason, "unlogged") || !strings.Contains(reason, "--primary-is-dead") {
 		t.Errorf("the wait lacks the command or its cost: %s", reason)
 	}
-	s.ferryman(t, replica, "failover --primary-is-dead")
+	s.ferryman(t, replica, "failover --primary-is-dead --accept lost-writes")
 	after := s.awaitNewPrimary(t, rec, before)
 	s.lab(t, "start", primary)
 	s.run(t, primary, mountBackups)

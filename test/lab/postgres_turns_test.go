@@ -160,7 +160,7 @@ func (s postgresCluster) stopAndLosePrimary(t *testing.T, rec *harness.Recorder)
 	host := harness.Replicas(before)[0]
 	s.ferryman(t, host, "desired set --unset stopped")
 	s.awaitShutdown(t, model.ShutdownStarting)
-	t.Log(s.run(t, host, "ferryman failover --primary-is-dead"))
+	t.Log(s.run(t, host, "ferryman failover --primary-is-dead --accept lost-writes"))
 	after := s.awaitNewPrimary(t, rec, before)
 	s.lab(t, "start", harness.PrimaryHost(before))
 	s.awaitShutdown(t, "")

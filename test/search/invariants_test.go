@@ -75,7 +75,7 @@ func (c *cluster) checkFailover(before *model.State) {
 			c.fail("a failover passes over a better copy", "%s is chosen, and %s is ahead", winner.name(), s.name())
 		}
 	}
-	if f.By == "" && c.losesNothing() {
+	if f.By == "" && c.losesNothing() || f.KeepsWrites {
 		return // checkPromotion allows no loss
 	}
 	// Only the writes that the leader saw on the old primary count toward the limit.

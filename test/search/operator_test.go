@@ -43,6 +43,8 @@ func (c *cluster) parseCommand(line string) model.Request {
 			r.Release = word
 		case word == "--primary-is-dead":
 			r.Dead = true
+		case word == "--accept=lost-writes":
+			r.Consent = model.ConsentTo(model.CostLostWrites)
 		case word == "--accept-data-loss":
 			r.AcceptLoss = true
 		case word == "--accept-outage":
@@ -135,7 +137,9 @@ func (c *cluster) send(r model.Request) error {
 	}
 	if r.Dead {
 		c.primary().stop() // the operator ensures that the primary really is dead
-		c.excuses |= mayFailOver
+		if c.excuses |= mayFailOver; r.Consent == "" {
+			c.excuses |= mayNeedOperator
+		}
 		if c.major {
 			c.excuses |= mayGiveUp
 		}
@@ -199,6 +203,9 @@ func (c *cluster) takeAll(actions []model.Action) error {
 		case model.ActionRequest:
 			if a.Request.Node == model.AnyNode {
 				a.Request.Node = string(names[c.bestReplica()])
+			}
+			if a.Request.Kind == model.RequestFailover && (a.Request.Dead || a.Request.Node != "") { // the command asks
+				a.Request.Consent = a.Request.Consent.With(model.CostLostWrites)
 			}
 			if err := cmp.Or(judge.Request(c.state, c.view, c.now, a.Request).Err(), c.send(a.Request)); err != nil {
 				return err

@@ -105,7 +105,7 @@ func TestSearchFindsWrongDecisions(t *testing.T) {
 	requireFailure(t, "a rollback waits for the window", delaysRollback, publish("crash"))
 
 	requireFailure(t, "a failover begins without cause", when(newLeader, model.Transition{Kind: model.TransitionBeginFailover}), quorumLosses)
-	requireFailure(t, "passes over a better copy", takesOtherReplica, laggingReplicas, commands("failover --primary-is-dead"))
+	requireFailure(t, "passes over a better copy", takesOtherReplica, laggingReplicas, commands("failover --primary-is-dead --accept=lost-writes"))
 	requireFailure(t, "exceeds maxLagBytes", misreads("redis", func(d *model.Document) { d.Database.Failover.MaxLagBytes++ }),
 		laggingPairs, primaryFailure)
 	requireFailure(t, "acknowledged writes are lost", ignoresLosses, majorUpgrade, onceReversible(undos[:1]), reserveLags)

@@ -81,7 +81,8 @@ func scenarios() []scenario {
 		operations   = slices.Concat(requests, upgrade, agentRestart)
 		outages      = slices.Concat(crashes, hostFailures)
 		lags         = slices.Concat(laggingReplicas, laggingPairs)
-		consent      = commands("failover --primary-is-dead")
+		declaration  = commands("failover --primary-is-dead")
+		consent      = commands("failover --primary-is-dead --accept=lost-writes")
 
 		elastic = []string{"elastic"}
 		cloud   = []string{"cloud"}
@@ -104,7 +105,7 @@ func scenarios() []scenario {
 		{"upgrade-glitch", quick, postgres, then(upgrade, slices.Concat(crashes, stepFailures))},
 		{"upgrade-outage", quick, []string{"redis", "manual"}, then(upgrade, hostFailures)},
 		{"lag-operation", quick, automatic, then(laggingReplicas, slices.Concat(upgrade, commands("switchover n2")))},
-		{"lag-failover", quick, []string{"postgres", "redis", "manual"}, then(lags, slices.Concat(primaryFailure, consent))},
+		{"lag-failover", quick, []string{"postgres", "redis", "manual"}, then(lags, slices.Concat(primaryFailure, declaration, consent))},
 		{"window", quick, redis, then(publish("2", "crash"), windowCloses)},
 		{"failback", quick, []string{"preferred", "failback"}, then(append(commands("switchover n2"), reboots[0]), quietPeriod)},
 		{"failback-window", quick, []string{"failback"}, then(commands("switchover n2"), windowCloses)},
@@ -138,7 +139,7 @@ func scenarios() []scenario {
 
 		{"default-change", quick, defaults, then(slices.Concat(changes, hostWork))},
 		{"default-fault", quick, defaults, then(faults)},
-		{"default-stall", quick, defaults[:1], then(stalledPair, slices.Concat(outages, consent))},
+		{"default-stall", quick, defaults[:1], then(stalledPair, slices.Concat(outages, declaration, consent))},
 		{"default-hold", quick, defaults, then(commands("pause", "freeze"), crashes)},
 		{"default-major", quick, []string{"major-default"}, then(majorUpgrade, onceReversible(majorEnds))},
 

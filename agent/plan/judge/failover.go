@@ -50,7 +50,9 @@ func checkFailover(t *trial, applied error) error {
 		return checkForcedFailover(t)
 	}
 	if r.Dead || r.Node != "" {
-		t.cost(model.CostLostWrites, "writes that the new primary has not received will be lost, even if they were acknowledged")
+		if loss := plan.PreviewFailoverLoss(t.report, t.member().ID); loss != "" {
+			t.cost(model.CostLostWrites, "%s", loss)
+		}
 	}
 	return cmp.Or(checkPrimaryHasFailed(t), applied)
 }

@@ -40,6 +40,10 @@ func (v Verdict) Err() error {
 	return CheckConsent(v.request.Consents(), v.Costs)
 }
 
+func (v Verdict) has(kind model.CostKind) bool {
+	return slices.ContainsFunc(v.Costs, func(c model.Cost) bool { return c.Kind == kind })
+}
+
 // CheckConsent returns a refusal that names the costs that consent does not cover, or nil.
 func CheckConsent(consent model.Consent, costs []model.Cost) error {
 	if messages, kinds := unaccepted(consent, costs); len(kinds) > 0 {

@@ -93,6 +93,9 @@ func (c *cluster) required() *cluster {
 	return c
 }
 
+// confirmed records that a replica has confirmed each write.
+func (c *cluster) confirmed() *cluster { c.State.Primary.SyncReplicas = 1; return c }
+
 func (c *cluster) leased(quiet time.Duration) *cluster {
 	ttl := model.Duration(30 * time.Second)
 	c.State.Accepted.Document.Database.Failover.Mode = model.FailoverAutomatic
@@ -160,6 +163,11 @@ func rows() map[model.RequestKind][]row {
 	young := func(s *model.State) { s.Primary.Since = now.Add(-time.Second) }
 	leaving := func(m *model.Member) { m.Want = model.WantLeaving }
 	interlock, oldInterlock := model.Hold{HandBack: true}, model.Hold{Reason: model.HandBackReason}
+	lossy := request{Dead: true, Consent: model.ConsentTo(model.CostLostWrites)}
+	hasKey := func(m *model.Member) { m.Keys = []string{"key of " + m.Name} }
+	revocable := func() *cluster {
+		return healthy(3).required().confirmed().member("n1", hasKey).member("n2", hasKey).member("n3", hasKey)
+	}
 	// plain is the row of a kind of request that only state.Apply checks.
 	plain := func(r request, want string) []row { return []row{{"in a healthy cluster", healthy(3), r, want}} }
 	return map[model.RequestKind][]row{
@@ -174,23 +182,28 @@ func rows() map[model.RequestKind][]row {
 			{"of a primary that renews its lease", healthy(3).leased(time.Second).silent("n1", long), dead, "undecided: may still be running"},
 			{"of one that still replicates", healthy(3).silent("n1", long).node("n3", receives), dead, "undecided: sends new data to n3"},
 			{"while a replica has another source", healthy(3).silent("n1", long).node("n3", receives).
-				instance("n3", func(in *instance) { in.Following = "n2:5432" }), dead, "admitted: split-brain"},
+				instance("n3", func(in *instance) { in.Following = "n2:5432" }), lossy, "admitted: split-brain"},
 			{"of one that is known to be fenced", healthy(3).silent("n1", time.Second).with(func(s *model.State) {
 				s.Failover = &model.Failover{From: "n1", Proof: "expired"}
-			}), dead, "admitted: lost-writes"},
-			{"of a silent primary", healthy(3).silent("n1", long), dead, "admitted: split-brain"},
-			{"of a silent primary, without consent", healthy(3).silent("n1", long), request{Dead: true, Consent: none},
-				"needs consent: --accept lost-writes,split-brain"},
+			}), lossy, "admitted: lost-writes"},
+			{"of a silent primary", healthy(3).silent("n1", long), lossy, "admitted: split-brain"},
+			{"of a silent primary, without consent", healthy(3).silent("n1", long), dead,
+				"needs consent: without a synchronous replica); to go on anyway, pass --accept lost-writes"},
+			{"of the same, to a named node", healthy(3).leased(long).silent("n1", long), to("n2"), "needs consent: --accept lost-writes"},
+			{"of the same, when the replicas prove that nothing is lost", healthy(3).required().confirmed().silent("n1", long), dead,
+				"admitted: split-brain"},
+			{"of the same, when one of them is silent too", healthy(3).required().confirmed().silent("n1", long).silent("n3", long), dead,
+				"needs consent: --accept lost-writes"},
 			{"of a silent primary, in manual mode", healthy(3).silent("n1", long), request{}, "refused: --primary-is-dead"},
 			{"of a silent primary, in automatic mode", healthy(3).leased(long).silent("n1", long), request{}, "admitted"},
-			{"of one that accepts no writes", healthy(3).instance("n1", readOnly), dead, "admitted: lost-writes"},
+			{"of one that accepts no writes", healthy(3).instance("n1", readOnly), dead, "admitted: split-brain"},
 			{"of one that is being promoted", healthy(3).instance("n1", readOnly).with(young), dead, "refused: only just become"},
-			{"of the same, in its epoch", healthy(3).instance("n1", readOnly).with(young), request{Dead: true, Epoch: 2}, "admitted: lost-writes"},
+			{"of the same, in its epoch", healthy(3).instance("n1", readOnly).with(young), request{Dead: true, Epoch: 2}, "admitted: split-brain"},
 			{"to lift a suspension in advance", healthy(3).leased(0).with(func(s *model.State) {
 				s.Failovers = []time.Time{now, now, now}
 			}), request{Consent: none}, "admitted"},
 			{"of one in an endless script", healthy(3).leased(0).instance("n1", busy), request{Consent: none}, "refused: add --primary-is-dead"},
-			{"of the same, with consent", healthy(3).instance("n1", busy), dead, "admitted: lost-writes"},
+			{"of the same, with consent", healthy(3).instance("n1", busy), lossy, "admitted: lost-writes"},
 			{"forced", healthy(3), request{AcceptLoss: true}, "admitted: lost-writes: a forced failover kills"},
 			{"forced on a silent primary", healthy(3).silent("n1", long), request{AcceptLoss: true}, "refused: --primary-is-dead instead"},
 			{"to nobody", healthy(3), to("n9"), "refused: ferryman nodes"},
@@ -276,6 +289,9 @@ func rows() map[model.RequestKind][]row {
 				request{Node: "n2", By: "n2"}, "admitted: blocked-commits"},
 			{"of the same, when it is revoked", healthy(2).required().member("n2", func(m *model.Member) { m.Keys = []string{"k2"} }).
 				member("n1", func(m *model.Member) { m.Keys = []string{"k1"} }), request{Node: "n2", Revoke: true}, "admitted: blocked-commits"},
+			{"by revocation, while another replica has caught up", revocable(), request{Node: "n3", Revoke: true}, "admitted: weak-quorum"},
+			{"by revocation, while the primary is silent", revocable().silent("n1", long), request{Node: "n3", Revoke: true},
+				"needs consent: --accept lost-writes"},
 			{"of a dead node, while a leaving replica is kept for commits", healthy(3).required().silent("n2", long).
 				member("n3", func(m *model.Member) { m.Want, m.KeptForCommits = model.WantLeaving, true }), to("n2"), "admitted"},
 			{"of nobody", healthy(3), to("n9"), "refused: there is no node"},

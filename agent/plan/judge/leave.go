@@ -30,7 +30,13 @@ func checkLeave(t *trial) error {
 		}
 	}
 	if forced {
-		t.request.Consent = model.ConsentTo(model.CostKinds()...)
+		for _, cost := range t.Costs {
+			t.request.Consent = t.request.Consent.With(cost.Kind)
+		}
+	}
+	if r.Revoke && facts.MayHaveOnlyReplicaOfWrite(c, n) { // no failover would wait for it any more
+		t.cost(model.CostLostWrites, "%s may be the only replica with some acknowledged writes, so a failover "+
+			"could lose them; if there is time, let the other replicas catch up with the primary first", n.Name())
 	}
 	return nil
 }

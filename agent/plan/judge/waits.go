@@ -10,9 +10,13 @@ import (
 
 // Waits returns waits without the alternatives that begin with a request that would be refused now,
 // or has a cost that it does not name. A rule knows what ends its own wait, but not every other
-// operation that excludes it. Nor does it know how a candidate differs, so that consent is added.
+// operation that excludes it. Nor does it know how a candidate differs, or whether a failover would
+// lose writes, so those consents are added.
 func Waits(s model.State, v model.View, now time.Time, waits []model.Wait) []model.Wait {
 	refused := func(option []model.Action) bool {
+		for i, a := range option {
+			option[i].Request = withLossConsent(s, v, now, a.Request)
+		}
 		r := option[0].Request
 		// The nodes, not the leader, say whether a pause can end.
 		if option[0].Kind != model.ActionRequest || r.Node == model.AnyNode || r.Kind == model.RequestManage {
@@ -20,7 +24,7 @@ func Waits(s model.State, v model.View, now time.Time, waits []model.Wait) []mod
 		}
 		r.Epoch, r.Consent = s.Primary.Epoch, r.Consents().With(model.CostDifferentPrimary, model.CostInterruptedClone)
 		verdict := Request(s, v, now, r)
-		if slices.ContainsFunc(verdict.Costs, func(c model.Cost) bool { return c.Kind == model.CostDifferentPrimary }) {
+		if verdict.has(model.CostDifferentPrimary) {
 			option[0].Request.Consent = option[0].Request.Consent.With(model.CostDifferentPrimary)
 		}
 		undecided := verdict.Patience > 0 && r.Kind == model.RequestFailover
@@ -43,4 +47,20 @@ func Waits(s model.State, v model.View, now time.Time, waits []model.Wait) []mod
 		}
 	}
 	return waits
+}
+
+// withLossConsent returns r with the consent to lose writes, if it is a failover or a revocation
+// that needs one.
+func withLossConsent(s model.State, v model.View, now time.Time, r model.Request) model.Request {
+	if r.Kind != model.RequestFailover && !r.Revoke || r.AcceptLoss {
+		return r
+	}
+	judged := r
+	if judged.Epoch = s.Primary.Epoch; r.Node == model.AnyNode {
+		judged.Node, judged.Dead = "", true
+	}
+	if Request(s, v, now, judged).has(model.CostLostWrites) {
+		r.Consent = r.Consent.With(model.CostLostWrites)
+	}
+	return r
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/state/ancestry"
 	"ferryman/model"
 )
 
@@ -218,7 +219,7 @@ func mayLackWrites(s model.State, survey []Answer, i int) string {
 		if unknown || stranded(s, h, survey) {
 			continue
 		}
-		switch ahead := h.Rank != best.Rank || h.Position != best.Position; {
+		switch ahead := !hasAllOf(s, best, h, h.Rank == best.Rank && h.Position == best.Position); {
 		case ahead && barred(s, h.Node):
 			// This node is ahead but may not be promoted. The others must form the quorum without
 			// it.
@@ -235,7 +236,7 @@ func mayLackWrites(s model.State, survey []Answer, i int) string {
 			answers++
 			order := s.Order(h.History)
 			earlier := s.Format >= model.FormatCauses && order > 0 && order < s.Order(best.History)
-			if h.History == "" || (h.History == best.History || earlier) && h.Position <= best.Position {
+			if h.History == "" || hasAllOf(s, best, h, (h.History == best.History || earlier) && h.Position <= best.Position) {
 				alike++
 			}
 		}
@@ -283,8 +284,19 @@ func mayLackWrites(s model.State, survey []Answer, i int) string {
 // hasAllOfOldPrimary reports whether the old primary has reported a position that h has reached.
 func hasAllOfOldPrimary(s model.State, survey []Answer, h Answer) bool {
 	return slices.ContainsFunc(survey, func(old Answer) bool {
-		return old.Node == s.Failover.From && old.History != "" && old.History == h.History && old.Position <= h.Position
+		exact := !old.LowerBound || s.Format < model.FormatLossConsent
+		return old.Node == s.Failover.From && old.History != "" && exact &&
+			hasAllOf(s, h, old, old.History == h.History && old.Position <= h.Position)
 	})
+}
+
+// hasAllOf reports whether a is proven to have every write up to the place of b. The logs of older
+// formats must replay with the result of their time, which the caller supplies.
+func hasAllOf(s model.State, a, b Answer, beforeFormat8 bool) bool {
+	if s.Format < model.FormatLossConsent {
+		return beforeFormat8
+	}
+	return b.History == "" || ancestry.New(&s).ComparePlaces(a.Place(), b.Place()).Contains()
 }
 
 // FencedByFailover reports whether a failover has proven that the primary accepts no writes. An

@@ -35,6 +35,11 @@ func (e Election) DataLoss(winner model.NodeID) string {
 	)
 }
 
+// MayLoseWrites reports whether a promotion of winner can lose acknowledged writes.
+func (e Election) MayLoseWrites(winner model.NodeID) bool {
+	return !e.KeepsAcknowledgedWrites(winner).Proven() && e.DataLoss(winner) != ""
+}
+
 // KeepsAcknowledgedWrites returns a statement that winner has every acknowledged write, if
 // synchronous replication proves that, or else the zero value. What the old primary wrote beyond
 // winner is then no loss.

@@ -49,6 +49,16 @@ func RehearseForced(c *facts.Cluster, to model.NodeID) Election {
 	return rehearse(c, model.Failover{By: "an operator", To: to}, c.State.Primary.Node)
 }
 
+// RehearseRequested returns the election that a failover from a failed primary to the given node
+// would hold now. The node may be empty.
+func RehearseRequested(c *facts.Cluster, to model.NodeID) Election {
+	var except model.NodeID
+	if facts.MayBeServing(c.PrimaryService().Current()) { // its position may still advance
+		except = c.State.Primary.Node
+	}
+	return rehearse(c, model.Failover{By: "an operator", To: to}, except)
+}
+
 // rehearse holds the election of f on a copy of the state. The last status of each node other than
 // except is its answer.
 func rehearse(c *facts.Cluster, f model.Failover, except model.NodeID) Election {

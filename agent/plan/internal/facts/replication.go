@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"ferryman/agent/state/ancestry"
+	"ferryman/agent/state/proof"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -237,6 +238,14 @@ func WhyCopyNeeded(c *Cluster, n upgrade.Node) string {
 			"replicas that have caught up: %d, required: %d)", caughtUp, needed)
 	}
 	return ""
+}
+
+// MayHaveOnlyReplicaOfWrite reports whether a failover to another replica could lose writes that n
+// has confirmed, if it did not ask n.
+func MayHaveOnlyReplicaOfWrite(c *Cluster, n upgrade.Node) bool {
+	needed := min(c.State.Primary.SyncReplicas, stayingSynchronous(c, n))
+	return needed > 0 && slices.Contains(proof.Holders(c.State), n.ID()) &&
+		(!c.PrimaryService().Current().Writable || !c.PrimaryReachable() || caughtUpExcept(c, n.ID()) < needed)
 }
 
 // IsConnected reports whether the primary last listed a service of n among its replicas.

@@ -138,12 +138,13 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 	}
 	tx.State.Failovers = nil
 	f, forced := tx.State.Failover, r.AcceptLoss && tx.State.Format >= model.FormatCauses
+	keeps := tx.State.Format >= model.FormatLossConsent && !r.Consents().Covers(model.CostLostWrites)
 	switch {
 	case f != nil && to == "" && !r.Dead && !forced:
 		return txn.Refuse("a failover is already in progress; to force it and accept possible data loss, " +
 			"name the node to promote or pass --primary-is-dead")
 	case f != nil:
-		f.By, f.To, f.Dead = r.By, to, f.Dead || r.Dead
+		f.By, f.To, f.Dead, f.KeepsWrites = r.By, to, f.Dead || r.Dead, keeps
 		if forced {
 			f.Cause = model.CauseForced
 		}
@@ -152,7 +153,8 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 		return BeginFailover(tx, model.Failover{Why: "an operator forced the replacement of the running primary",
 			By: r.By, To: to, Cause: model.CauseForced})
 	case r.Dead:
-		return BeginFailover(tx, model.Failover{Why: "an operator declared the primary dead", By: r.By, To: to, Dead: true})
+		return BeginFailover(tx, model.Failover{Why: "an operator declared the primary dead", By: r.By, To: to,
+			Dead: true, KeepsWrites: keeps})
 	case !tx.State.Primary.Lease.IsEnforced():
 		return txn.Refuse("failover is manual, so Ferryman cannot tell whether %s still accepts writes; "+
 			"make sure that it is down, then rerun with --primary-is-dead", tx.Name(tx.State.Primary.Node))

@@ -17,6 +17,7 @@ import (
 
 func failoverCommand() *cobra.Command {
 	var k cli.Console
+	var costs cli.Costs
 	r := model.Request{Kind: model.RequestFailover}
 	c := &cobra.Command{Use: "failover [NODE]",
 		Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
@@ -25,15 +26,15 @@ func failoverCommand() *cobra.Command {
 With failover.mode automatic, this command is needed in two cases. After several
 failovers within minutes, run it without arguments to allow the next one. If no
 reachable replica satisfies durability or maxLagBytes, give NODE or
---primary-is-dead to promote one anyway. That can lose committed writes.
+--primary-is-dead to promote one anyway.
 
 With failover.mode manual, Ferryman cannot know whether an unreachable primary still
 accepts writes. To prevent split brain, power off or disconnect its host, then pass
 --primary-is-dead.
 
-With asynchronous replication, any failover can lose the latest committed writes.
-To replace a healthy primary, use "ferryman switchover", which waits for the
-candidate to catch up.
+Unless the new primary is proven to have every acknowledged write, this command asks
+for confirmation. In a script, pass --accept lost-writes. To replace a healthy
+primary, use "ferryman switchover", which waits for the candidate to catch up.
 
 If the primary accepts writes but a switchover is impossible, as when a firewall
 blocks its port, this command shows what a failover would lose and asks for
@@ -44,7 +45,7 @@ confirmation. It then kills the primary's database. In a script, pass
 				r.Node = args[0]
 			}
 			return k.WithReport(c, func(_ context.Context, client *rpc.ControlClient, report model.Report) error {
-				return failover(c, &k, client, report, r)
+				return failover(c, &k, client, report, costs, r)
 			})
 		}}
 	k.AddFlags(c)
@@ -52,14 +53,16 @@ confirmation. It then kills the primary's database. In a script, pass
 	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "confirm that the old primary is down and will stay down")
 	c.Flags().BoolVar(&r.AcceptLoss, "accept-data-loss", false,
 		"kill a primary that is still running, and lose the writes that its replacement lacks")
+	costs.AddFlags(c, "do not ask for confirmation; this accepts no loss")
 	return c
 }
 
-// failover requests a failover from the primary in before, and waits for its result. The flags in r
-// are the consents to its costs.
-func failover(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, before model.Report, r model.Request) error {
-	r.Epoch, r.Consent = before.State.Primary.Epoch, r.Consents()
+// failover requests a failover from the primary in before, and waits for its result.
+func failover(
+	c *cobra.Command, k *cli.Console, client *rpc.ControlClient, before model.Report, costs cli.Costs, r model.Request,
+) error {
 	r.Dead = r.Dead && !r.AcceptLoss // its agent must confirm the fence
+	r = costs.Scripted(before, r)
 	report, verdict, err := awaitVerdict(c, k, client, before, r)
 	switch {
 	case err != nil:
@@ -69,7 +72,9 @@ func failover(c *cobra.Command, k *cli.Console, client *rpc.ControlClient, befor
 		return awaitFailover(c, k, client, before, r.Node)
 	case errors.Is(verdict.Refusal, judge.ErrPrimaryServes):
 		r.Dead, r.AcceptLoss = false, true
-		err = confirmForcedFailover(c, report, r, verdict.Refusal)
+		err = confirmForcedFailover(c, report, r, verdict.Refusal, costs.Yes)
+	case verdict.Refusal == nil && verdict.Err() != nil:
+		r, err = costs.Confirm(c, report, r, cli.Prompt{Question: "Fail over anyway?"})
 	default:
 		if err = verdict.Err(); err == nil && r.AcceptLoss {
 			cli.Say(c, "%s", verdict.Costs[0].Message)
@@ -105,13 +110,13 @@ func awaitVerdict(
 
 // confirmForcedFailover offers the forced failover r in place of one that was refused. Without a
 // terminal, it extends the refusal.
-func confirmForcedFailover(c *cobra.Command, report model.Report, r model.Request, refusal error) error {
+func confirmForcedFailover(c *cobra.Command, report model.Report, r model.Request, refusal error, yes bool) error {
 	verdict := cli.Judge(report, r)
 	if verdict.Refusal != nil {
 		return refusal
 	}
 	loss := verdict.Costs[0].Message
-	if !cli.IsTerminal(c.InOrStdin()) {
+	if yes || !cli.IsTerminal(c.InOrStdin()) {
 		return fmt.Errorf("%w; if that is impossible, add --accept-data-loss: %s", refusal, loss)
 	}
 	cli.Say(c, "the primary %s accepts writes, and `ferryman switchover` would keep all of them; %s", cli.PrimaryOf(report), loss)
