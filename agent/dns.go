@@ -29,15 +29,16 @@ func (n *node) dnsProblem() string {
 	return ""
 }
 
-// reportWhetherDatabasesStay lets the leader tell a stop of the agent from a shutdown of its host.
+// reportStop lets the leader tell a stop of the agent from a shutdown of its host.
 // Only the latter is worth a switchover with costs, keeps the lease, and stops the pooler.
-func (n *node) reportWhetherDatabasesStay() {
+func (n *node) reportStop() {
 	if stays, known := n.hostStaysUp(); known {
 		if n.databasesStay.Store(stays); !stays {
 			n.pooler.AnnounceShutdown()
 		}
-		n.board.Refresh()
 	}
+	n.stopping.Store(true)
+	n.board.Refresh()
 }
 
 // hostStaysUp reports whether systemd is sure that the host is not shutting down. known is false if

@@ -91,8 +91,8 @@ type node struct {
 	telemetryListener net.Listener // nil without telemetry.listen
 	controlListener   net.Listener // nil without control_socket
 
-	databasesStay atomic.Bool // as in model.NodeStatus
-	writesSeen    writesSeen
+	stopping, databasesStay atomic.Bool // as in model.NodeStatus
+	writesSeen              writesSeen
 
 	caughtUp    atomic.Bool   // the state is as new as it was before the agent started
 	wakeLoop    chan struct{} // Raft's status may have changed
@@ -217,6 +217,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {
 			return CheckRestore(ctx, n.heartbeat.Engine, n.group.State(), job)
 		},
+		Self:          func() model.NodeID { return n.self.ID },
 		ManagerIsBusy: installer.ManagerIsBusy,
 		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },
 		DialBackup: func(ctx context.Context, s model.Step, address string) (io.ReadWriteCloser, error) {

@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
 	"ferryman/agent/cluster"
 	"ferryman/agent/guard"
 	"ferryman/agent/internal/lifecycle"
+	"ferryman/agent/plan"
 	"ferryman/agent/telemetry"
 	"ferryman/model"
 	"ferryman/systemd"
@@ -100,16 +102,13 @@ func (n *node) run(ctx context.Context) error {
 
 	phases := lifecycle.Shutdown{
 		Group: &n.group, Name: n.self.Name, BootID: n.bootID, Request: n.requestAtLeader, Log: n.log,
-		Services: func() []model.ServiceStatus { return n.runner.Status().Services },
-		Lease:    n.lease.Holder.Status, Dismissed: n.lease.Holder.Dismissed, Report: controlAPI{n}.Report,
+		Dismissed: n.lease.Holder.Dismissed, WhyNeeded: n.whyNeeded, LeaderReport: n.loop.Report,
 		Lead: func() func() { return startAll(n.lead) },
 	}
 	if reason.leave { // needs a leader, which may be this node
 		reason.err = phases.Leave(reason.message, n.awaitExit)
 	}
-	if r, ok := n.loop.Report(); ok {
-		phases.LastView = r.View
-	}
+	phases.RememberView()
 	departed := errors.Is(reason.err, ErrDeparted)
 	if departed {
 		phases.AwaitDeparture()
@@ -121,9 +120,8 @@ func (n *node) run(ctx context.Context) error {
 			if n.controller != nil {
 				n.controller.AgentIsStopping()
 			}
-			n.reportWhetherDatabasesStay()
-			length := cmp.Or(reason.absence, n.cfg.Maintenance.Std())
-			absence = &lifecycle.Absence{Reason: reason.message, Length: length, DatabasesStay: n.databasesStay.Load()}
+			n.reportStop()
+			absence = &lifecycle.Absence{Reason: reason.message, Length: cmp.Or(reason.absence, n.cfg.Maintenance.Std())}
 		}
 		phases.HandOver(absence)
 	}
@@ -151,6 +149,19 @@ func (n *node) run(ctx context.Context) error {
 		return ErrStopped
 	}
 	return reason.err
+}
+
+// whyNeeded implements lifecycle.Shutdown.WhyNeeded.
+func (n *node) whyNeeded(ctx context.Context) (string, error) {
+	r, err := controlAPI{n}.Report(ctx)
+	if err != nil {
+		return "", err
+	}
+	self := r.View.Nodes[n.self.ID] // the leader's status of this node may predate the stop
+	self.Status.Stopping, self.Status.DatabasesStay = true, n.databasesStay.Load()
+	r.View.Nodes = maps.Clone(r.View.Nodes)
+	r.View.Nodes[n.self.ID] = self
+	return plan.WhyAgentNeeded(r, n.self.ID), nil
 }
 
 // leavesOnStop reports whether leave_on_terminate applies. It does not while the host is expected

@@ -42,6 +42,10 @@ func (n *node) collectStatus() model.NodeStatus {
 	addProblem(n.lease.Holder.Problem())
 	addProblem(n.names.Problem())
 	s := n.group.State()
+	if s.Suspension != nil && (n.lease.Holder.Dismissed() || s.Restore.Open() && n.lease.Holder.Status() == nil) {
+		st.Suspension = s.Suspension.Serial
+	}
+	st.Stopping = n.stopping.Load()
 	st.DatabasesStay, st.WritesSeen = n.databasesStay.Load(), n.lastSawWrites(st.Services)
 	st.Paused, st.Generation = n.pauseInEffect(s), n.clusterInfo.Generation()
 	st.Services = markSpares(n.diskProbe.AddTo(st.Services), s.Topology, n.self.ID)

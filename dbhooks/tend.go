@@ -1,6 +1,10 @@
 package dbhooks
 
-import "context"
+import (
+	"context"
+
+	"ferryman/model"
+)
 
 // Tender is implemented by engines that need periodic maintenance outside the plan, such as probing
 // the disk or retaining WAL for disconnected replicas. Status cannot do that, because it must be
@@ -18,4 +22,13 @@ type Tender interface {
 type PeerProber interface {
 	// ProbePeer returns nil if another member's server at address accepts a connection.
 	ProbePeer(ctx context.Context, address string) error
+}
+
+// PeerLocator is implemented by engines whose primary keeps its position across a restart, and can
+// read that of the other members' servers without their agents. Such a primary can accept writes
+// again while stopped agents leave the cluster without a Raft leader.
+type PeerLocator interface {
+	// LocatePeer returns where the data of another member's server at address end. The error wraps
+	// model.ErrUnavailable if that server cannot be reached, or is starting or stopping.
+	LocatePeer(ctx context.Context, address string) (model.Place, error)
 }

@@ -431,6 +431,10 @@ type NodeStatus struct {
 	Generation uint64 `json:"generation,omitempty"`
 	// Paused reports that `ferryman pause` is in effect on this node.
 	Paused bool `json:"paused,omitempty"`
+	// Suspension is the serial of the suspension for which the node has dismissed its guard.
+	Suspension uint64 `json:"suspension,omitempty"`
+	// Stopping reports that the agent is stopping, and has determined DatabasesStay.
+	Stopping bool `json:"stopping,omitempty"`
 	// DatabasesStay reports that the agent is stopping, and is sure that its host is not.
 	DatabasesStay bool `json:"databasesStay,omitempty"`
 	// Offer is the desired state in this node's source file, if it is newer than the accepted one.

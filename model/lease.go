@@ -42,37 +42,6 @@ func (l Lease) Over() time.Duration { return l.Longest.Std() + l.Longest.Std()/1
 // IsEnforced reports whether there is a lease, and the primary is fenced when it expires.
 func (l *Lease) IsEnforced() bool { return l != nil && l.Enforced }
 
-// StopsOutlastLease reports whether the announced stops of agents would let a lease expire while
-// the primary's database could keep serving. Such a lease is suspended: it would cause an outage,
-// and allow no failover that is needed.
-func (v View) StopsOutlastLease(s *State) bool {
-	primary := v.Nodes[s.Primary.Node]
-	svc, _ := primary.Status.Service(s.Primary.Slot)
-	switch {
-	case s.Format < FormatSafeDefaults || !primary.Reachable || !svc.Up():
-		return false
-	case s.Members[s.Primary.Node].Want == WantMaintenance:
-		return primary.Status.DatabasesStay
-	}
-	return v.StopsEndQuorum(s, func(n NodeView) bool { return !n.Unreachable() })
-}
-
-// StopsEndQuorum reports whether voters are in maintenance, and too few of the others are running
-// for a quorum without them.
-func (v View) StopsEndQuorum(s *State, isRunning func(NodeView) bool) bool {
-	stopping, running := 0, 0
-	for id, suffrage := range v.Raft {
-		switch {
-		case suffrage != Voter:
-		case s.Members[id].Want == WantMaintenance:
-			stopping++
-		case isRunning(v.Nodes[id]):
-			running++
-		}
-	}
-	return stopping > 0 && running <= v.Voters()/2
-}
-
 // Allowance returns how long before a lease's expiry the guard starts to fence the database.
 func Allowance(length time.Duration) time.Duration { return min(length/10, time.Second) }
 

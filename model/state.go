@@ -66,6 +66,9 @@ type State struct {
 	Primary    Primary     `json:"primary,omitzero"`
 	Switchover *Switchover `json:"switchover,omitempty"`
 	Failover   *Failover   `json:"failover,omitempty"`
+	// Suspension is set while stopped agents leave the primary on its own. It requires
+	// FormatSuspension.
+	Suspension *Suspension `json:"suspension,omitempty"`
 	// Failovers are the times of recent automatic failovers, oldest first. `ferryman failover`
 	// clears them.
 	Failovers []time.Time `json:"failovers,omitempty"`
@@ -379,6 +382,8 @@ type Maintenance struct {
 	BootID string `json:"bootID,omitempty"`
 	// Began is when it was announced.
 	Began time.Time `json:"began,omitzero"`
+	// Acknowledged reports that the stopping agent may exit. It requires FormatSuspension.
+	Acknowledged bool `json:"acknowledged,omitempty"`
 }
 
 // Primary is the instance that accepts writes, for engines with a single writer.

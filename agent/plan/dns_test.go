@@ -38,7 +38,7 @@ func TestSwitchoverWaitsForDNS(t *testing.T) {
 	fine, dead := func(*sit) {}, func(x *sit) { x.v.DNS.Error, x.v.DNS.Switchover = "refused", time.Time{} }
 	untested := func(x *sit) { x.v.DNS.Switchover = time.Time{} }
 	justListed := func(x *sit) { x.v.DNS.Members["n2"] = t0.Add(-time.Second) }
-	const fence, begin, abort, extend = "fence n1", "begin-switchover n2", "back-switchover", "lease"
+	const fence, begin, abort, suspend = "fence n1", "begin-switchover n2", "back-switchover", "suspend"
 	for _, tt := range []struct {
 		name           string
 		action, hazard func(*sit)
@@ -77,12 +77,12 @@ func TestSwitchoverWaitsForDNS(t *testing.T) {
 		{"the primary's host shuts down", stopping(false, 0), dead, begin, ""},
 		{"its fence is due", func(x *sit) { stopping(false, 0)(x); fencing(x) }, dead, fence, ""},
 		{"only the primary's agent stops", stopping(true, 0), fine, begin, ""},
-		{"it stops with a dead name server", stopping(true, 0), dead, extend, "names cannot be updated"},
+		{"it stops with a dead name server", stopping(true, 0), dead, suspend, "names cannot be updated"},
 		{"it stops with a hung name server", func(x *sit) {
 			stopping(true, 6*time.Second)(x)
 			x.switching(func(sw *model.Switchover) { sw.Began = t0.Add(-5 * time.Second) })
 		}, untested, abort, ""},
-		{"it does not try again", stopping(true, 6*time.Second), fine, extend, "not confirmed an update in time"},
+		{"it does not try again", stopping(true, 6*time.Second), fine, suspend, "not confirmed an update in time"},
 	} {
 		x := withPrimary(false)
 		tt.action(x)

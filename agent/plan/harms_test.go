@@ -297,6 +297,7 @@ var exempt = map[string]string{
 		host-relocate TransitionKind: begin-passage begin-major topology want forget pause-poolers`,
 	"it ends an outage or prevents split brain, and must not wait": `Op: promote unfence
 		TransitionKind: back-switchover end-switchover begin-failover back-failover fenced primary lease sync-replicas manage-sync
+		suspend end-suspension acknowledge-stop
 		RequestKind: failover`,
 	"it is part of a committed operation": `Op: shutdown restore-activate restore-discard major-fence major-halt major-convert
 		major-relink major-revert major-activate major-reset major-clean reserve-import reserve-promote reserve-drop

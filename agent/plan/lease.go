@@ -26,18 +26,19 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if c.State.Accepted == nil {
 		return
 	}
-	switch {
+	switch why, awaited := whySuspend(c, n), awaitedAgents(c, n); {
+	case !c.AutomaticFailover() && lease != nil:
+		p.transition(model.Transition{Kind: model.TransitionLease})
+	case why != "":
+		suspend(c, p, n, why)
+	case c.State.Suspension != nil && awaited == "":
+		p.transition(model.Transition{Kind: model.TransitionEndSuspension})
 	case !c.AutomaticFailover():
-		if lease != nil {
-			p.transition(model.Transition{Kind: model.TransitionLease})
-		}
 	case lease == nil && voters < 3:
 		p.add(wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
 			"quorum when one node fails", facts.Count(voters, "voter")).With(addVoter))
-	case lease == nil && n.Member.Want == model.WantMaintenance:
-		p.wait("lease", n.ID(), "automatic failover is suspended until the agent of the primary %s is back", n.Name())
-	case lease == nil && c.View.StopsEndQuorum(&c.State, func(v model.NodeView) bool { return v.Reachable }):
-		p.wait("lease", n.ID(), "automatic failover is suspended until a majority of the agents is back")
+	case lease == nil && awaited != "":
+		p.wait("lease", n.ID(), "automatic failover is suspended until %s is back", awaited)
 	case lease == nil:
 		offer := model.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
 		p.transition(model.Transition{Kind: model.TransitionLease, Node: n.ID(), Lease: &offer})
@@ -55,8 +56,8 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	commitSyncCount(c, p, n) // a restarted primary relies on it in manual mode too
 }
 
-// updateLease enforces the lease of the primary n as soon as that is safe, and extends or suspends
-// it while agents are away on purpose.
+// updateLease enforces the lease of the primary n as soon as that is safe, and extends it while
+// its agent is away on purpose.
 func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Lease) {
 	next := current
 	if !current.Enforced {
@@ -64,26 +65,16 @@ func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Le
 		p.add(pending)
 		next.Enforced = pending == nil
 	}
-	switch suspend, stop := c.View.StopsOutlastLease(&c.State), n.Member.Maintenance; {
-	case n.Member.Want == model.WantMaintenance && stop != nil:
-		if !n.View.Reachable || n.View.Status.BootID != stop.BootID {
-			p.add(awaitExtendedLease(c, n, next)) // the agent has stopped already
-			break
-		}
+	switch {
+	case isStoppingAgent(n):
 		begin, pending, keepsRole := switchOverForStop(c, n)
-		switch p.add(pending); {
-		case begin != nil:
+		if p.add(pending); begin != nil {
 			p.transition(*begin)
-		case keepsRole == "":
-		case suspend:
-			suspendLease(p, n, "the agent on "+n.Name()+" is stopping and no replica can take over ("+keepsRole+")")
-			return
-		default:
+		} else if keepsRole != "" {
 			coverMaintenance(c, p, n, keepsRole, &next)
 		}
-	case suspend && c.State.Switchover == nil:
-		suspendLease(p, n, "too many agents are stopping for a Raft quorum")
-		return
+	case n.Member.Maintenance != nil: // the agent has stopped already
+		p.add(awaitExtendedLease(c, n, next))
 	case c.Updates()[n.ID()].Part == model.PartAgents:
 		next.Length = max(c.LeaseTTL(), model.RestartLease)
 	default:
@@ -131,12 +122,6 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) 
 	return nil
 }
 
-// suspendLease removes the lease of the primary n until the stopping agents are back.
-func suspendLease(p *proposal, n upgrade.Node, why string) {
-	p.wait("lease", n.ID(), "automatic failover is being suspended because %s", why)
-	p.transition(model.Transition{Kind: model.TransitionLease, Reason: why})
-}
-
 // switchOverForStop returns the switchover from the primary n, whose agent has announced that it
 // will stop, or a wait for a candidate, or why n keeps its role. All are empty during a switchover.
 func switchOverForStop(c *facts.Cluster, n upgrade.Node) (begin *model.Transition, pending *model.Wait, keepsRole string) {
@@ -149,6 +134,11 @@ func switchOverForStop(c *facts.Cluster, n upgrade.Node) (begin *model.Transitio
 		return nil, nil, "it keeps the primary role during its host's turn"
 	}
 	to, why, ok := candidates.BestLossless(c, c.PrimaryService().Selected)
+	if ok && n.View.Status.DatabasesStay { // the primary would stay down until its agent returns
+		if gate := disruption.Preview(c, disruption.Action{Kind: disruption.Switchover, Node: to.ID()}).Gate; !gate.Open() {
+			return nil, nil, gate.Wait("").Cause()
+		}
+	}
 	switch name, activity := almostReadyCandidate(c); {
 	case ok && c.LeaseEnforced():
 		return &model.Transition{Kind: model.TransitionBeginSwitchover, Node: to.ID(),

@@ -109,6 +109,7 @@ var rules = []rule{
 	{model.RuleBackup, runBackups, operation.Backup, always},
 	{model.RuleResume, adaptHeldDurability, evenHeld, operation.Freeze | operation.Pause},
 	{model.RuleResume, endHeldMaintenance, bookkeeping, operation.Freeze | operation.Pause},
+	{model.RuleResume, acknowledgeStops, bookkeeping, always},
 	{model.RuleResume, reportFreeze, evenFrozen, operation.Freeze},
 	{model.RuleResume, observeDuringPause, bookkeeping, operation.Pause},
 	{model.RuleResume, windDownForPause, bookkeeping, operation.Pause},

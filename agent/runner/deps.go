@@ -113,6 +113,8 @@ type Deps struct {
 	Repository func(model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
 	// State, if set, returns this node's copy of the replicated state, for backup steps and probes.
 	State func() model.State
+	// Self returns this node's ID. Nil means that it is no member.
+	Self func() model.NodeID
 	// StateChanged, if set, returns a channel that is closed at the next change of State.
 	StateChanged func() <-chan struct{}
 	// CheckTakeOver, if set, returns why a bootstrap must not take the repository from its owner.

@@ -102,6 +102,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 		r.work.Go(func() { w.probeDisk(inner) })
 		r.work.Go(func() { w.watchDrift(inner) })
 		r.work.Go(func() { w.restartWithoutLeader(inner) })
+		r.work.Go(func() { w.reopenWithoutLeader(inner) })
 	}
 	if len(r.watchers) > 0 {
 		r.work.Go(func() { r.forwardUnitChanges(inner) })

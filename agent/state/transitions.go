@@ -52,6 +52,8 @@ func applyTransition(tx *txn.Tx, t model.Transition) error {
 		return primary.RecordSlots(tx, t)
 	case model.TransitionLease:
 		return primary.SetLease(tx, t.Lease, t.Reason)
+	case model.TransitionSuspend, model.TransitionEndSuspension, model.TransitionAcknowledgeStop:
+		return primary.ChangeSuspension(tx, t)
 	case model.TransitionPrimary:
 		return primary.Commit(tx, t)
 	case model.TransitionWant:

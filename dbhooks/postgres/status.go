@@ -290,16 +290,6 @@ func (e *Engine) Detail(ctx context.Context, d *model.Detail) {
 	e.archive.ReportGap(d)
 }
 
-// ProbePeer implements dbhooks.PeerProber. The kernel accepts the connection, so a server that is
-// overloaded or refuses logins still counts as reachable.
-func (e *Engine) ProbePeer(ctx context.Context, address string) error {
-	conn, err := hostname.Dial(ctx, "tcp", address)
-	if err == nil {
-		conn.Close()
-	}
-	return err
-}
-
 const (
 	// waitingAfter is how long a standby's recovery must make no progress until the standby is
 	// described from its disk.

@@ -23,9 +23,9 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 	s.awaitHealthy(t)
 	rec := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
 
-	// stop stops the agents of each group together, and starts all again once writes have outlasted
+	// stopAnd stops the agents of each group together, and starts all again once writes have outlasted
 	// a lease. No guard may be left with a later deadline.
-	stop := func(t *testing.T, groups ...[]string) {
+	stopAnd := func(t *testing.T, whileStopped func(*testing.T), groups ...[]string) {
 		for _, hosts := range groups {
 			var stops sync.WaitGroup
 			for _, host := range hosts {
@@ -38,6 +38,7 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 			}
 			stops.Wait()
 		}
+		whileStopped(t)
 		expiry := time.Now().Add(2 * model.DefaultLeaseTTL.Std())
 		harness.Slow.Until(t, "a client commits", func() error { return rec.WroteSince(expiry) })
 		states := ""
@@ -48,6 +49,7 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 			t.Errorf("a guard will fence its database: %s", states)
 		}
 	}
+	stop := func(t *testing.T, groups ...[]string) { stopAnd(t, func(*testing.T) {}, groups...) }
 	with := func(do func(t *testing.T, primary string, replicas []string)) func(*testing.T) {
 		return func(t *testing.T) {
 			r := s.awaitHealthy(t)
@@ -62,7 +64,28 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 		scenario{"the primary's agent stops first", with(func(t *testing.T, primary string, replicas []string) {
 			stop(t, []string{primary}, replicas[:1], replicas[1:])
 		})},
-		scenario{"all stop together", with(func(t *testing.T, _ string, _ []string) { stop(t, labHosts) })},
+		scenario{"all stop together", with(func(t *testing.T, _ string, _ []string) {
+			stopAnd(t, func(t *testing.T) {
+				for _, host := range labHosts {
+					const query = "select current_setting('synchronous_standby_names') where not pg_is_in_recovery()"
+					if names := s.sql(host, query); strings.HasPrefix(names, "ANY") {
+						t.Errorf("commits on %s still wait for %s", host, names)
+					}
+				}
+			}, labHosts)
+		})},
+		scenario{"the primary restarts without a quorum", with(func(t *testing.T, primary string, replicas []string) {
+			stopAnd(t, func(t *testing.T) { s.run(t, primary, "systemctl restart postgresql@15-main") }, replicas)
+		})},
+		scenario{"the primary's agent restarts during a freeze", with(func(t *testing.T, primary string, _ []string) {
+			s.ferryman(t, primary, "freeze")
+			s.run(t, primary, "systemctl restart ferryman")
+			s.await(t, "failover and synchronous replication are back", harness.Holds(func(r model.Report) bool {
+				p := r.State.Primary
+				return r.State.Members[p.Node].Want == model.WantActive && p.Lease.IsEnforced() && p.SyncReplicas == 1
+			}))
+			s.ferryman(t, primary, "unfreeze")
+		})},
 		scenario{"the leader stops while a host is down", with(func(t *testing.T, _ string, replicas []string) {
 			r := s.currentReport(t)
 			leader := r.State.Members[r.View.Self].Name

@@ -272,7 +272,7 @@ var folders = []struct {
 
 	{"agent/state/operation", []string{"model", "model/remedy"}},
 	{states + "txn", []string{"agent/state/ancestry", "agent/state/operation", "model"}},
-	{"agent/state/proof", []string{"model"}},
+	{"agent/state/proof", []string{"agent/state/ancestry", "agent/state/operation", "model"}},
 	{states + "primary", []string{
 		states + "txn", "agent/state/operation", "agent/state/proof", "model", "upgrade",
 	}},
@@ -326,7 +326,7 @@ var folders = []struct {
 		"model",
 	}},
 	{"agent/runner", []string{
-		"dbhooks", "internal/backupstore", "internal/wait", "model", "systemd", "upgrade/install",
+		"agent/state/proof", "dbhooks", "internal/backupstore", "internal/wait", "model", "systemd", "upgrade/install",
 	}},
 	{"agent/database", []string{
 		"agent/config", "agent/runner", "dbhooks", "dbhooks/builtin", "dbhooks/engine", "dbhooks/handback",
@@ -394,7 +394,7 @@ var folders = []struct {
 		"agent/internal/desired", "agent/internal/fencing", "agent/internal/lifecycle",
 		"agent/internal/membership", "agent/internal/nodestatus", "agent/internal/notify",
 		"agent/internal/peers", "agent/internal/remotectl", "agent/internal/secrets", "agent/lease",
-		"agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source", "agent/state",
+		"agent/plan", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source", "agent/state",
 		"agent/telemetry", "dbhooks", "dbhooks/builtin", "dbhooks/nativebackup", "internal/backupstore",
 		"internal/dbca", "internal/remote", "internal/text/redact", "internal/wait", "model", "systemd", "upgrade/install",
 	}},

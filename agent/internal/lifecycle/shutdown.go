@@ -18,32 +18,37 @@ const (
 	announceTimeout   = 3 * time.Second
 	transferTimeout   = 6 * time.Second
 	switchoverTimeout = 10 * time.Second
+	reportTimeout     = time.Second
 	leaveTimeout      = time.Minute
 	departureTimeout  = 3 * time.Second
 	guardTimeout      = 10 * time.Second
 )
-
-// quorumGrace is how long an agent delays an exit that would break the quorum. The primary's agent
-// may be stopping too, and needs the quorum to get a lease that covers its downtime.
-const quorumGrace = 2 * time.Second
 
 // Shutdown runs the phases of one shutdown.
 type Shutdown struct {
 	Group        *peers.Group
 	Name, BootID string
 	// Request sends a request to the leader.
-	Request  func(context.Context, model.Request) error
-	Services func() []model.ServiceStatus
-	Lease    func() *model.LeaseStatus
+	Request func(context.Context, model.Request) error
 	// Dismissed reports whether the guard knows that no lease is required.
 	Dismissed func() bool
-	// Report fetches the leader's report.
-	Report func(context.Context) (model.Report, error)
+	// WhyNeeded asks the leader for its report, and returns the harm that the planner sees in an
+	// exit of this agent, or "".
+	WhyNeeded func(context.Context) (string, error)
 	// Lead runs the leader's loop whenever this node is the leader, until stop is called.
 	Lead func() (stop func())
-	// LastView is this node's last view as the leader, if it was the leader.
-	LastView model.View
-	Log      *slog.Logger
+	// LeaderReport returns this node's own report, if it is running the leader's loop.
+	LeaderReport func() (model.Report, bool)
+	Log          *slog.Logger
+
+	lastView model.View
+}
+
+// RememberView saves this node's view if it is the leader. Call it before its loop stops.
+func (q *Shutdown) RememberView() {
+	if r, ok := q.LeaderReport(); ok {
+		q.lastView = r.View
+	}
 }
 
 // Leave asks the cluster to remove this node permanently, and waits for that. awaitExit waits for
@@ -101,8 +106,6 @@ func (q *Shutdown) StopGuard(quit func(context.Context) error) {
 type Absence struct {
 	Reason string
 	Length time.Duration
-	// DatabasesStay reports that the host is certainly not shutting down.
-	DatabasesStay bool
 }
 
 // HandOver announces the absence, if there is one, and transfers Raft leadership, so that the other
@@ -135,11 +138,12 @@ func (q *Shutdown) HandOver(absence *Absence) {
 		err = q.announce(announcing, *absence)
 	}
 	if err == nil {
-		q.awaitRelief(s.Primary.Epoch, *absence)
+		q.awaitRelief()
 	} else {
 		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the agent's stop as a node failure",
 			"error", err)
 	}
+	q.RememberView()
 	stopLeading()
 	ExtendTimeout(q.Log, transferTimeout)
 	q.transferLeadership()
@@ -152,114 +156,54 @@ func (q *Shutdown) announce(ctx context.Context, absence Absence) error {
 	})
 }
 
-// awaitRelief waits until the databases no longer need this agent. epoch is the one in which the
-// stop was announced.
-func (q *Shutdown) awaitRelief(epoch uint64, absence Absence) {
-	ExtendTimeout(q.Log, switchoverTimeout)
-	ctx, cancel := context.WithTimeout(context.Background(), switchoverTimeout)
-	defer cancel()
-	grace := time.Now().Add(quorumGrace)
+// awaitRelief waits until the databases no longer need this agent.
+func (q *Shutdown) awaitRelief() {
+	ExtendTimeout(q.Log, switchoverTimeout+reportTimeout)
+	deadline := time.After(switchoverTimeout)
 	for {
 		changed := q.Group.Store.Changed()
-		s, pending := q.Group.State(), ""
-		if s.Primary.Lease.IsEnforced() {
-			if !covers(s, s.Primary.Lease.Length) {
-				grace = time.Now().Add(quorumGrace)
-			}
-			pending = q.whyNeeded(s, epoch, time.Now().Before(grace))
-		}
-		if pending == "" && q.awaitsSuspension(ctx, s, absence) {
-			pending = "the primary has not given up its lease, and may be fenced when it expires; start this agent again"
-		}
-		if pending == "" {
+		if q.isRelieved(q.Group.State()) {
 			return
 		}
 		select {
 		case <-changed:
-		case <-time.After(100 * time.Millisecond): // the held lease is not part of the state
-		case <-ctx.Done():
-			q.Log.Warn(pending, "waited", switchoverTimeout)
+		case <-time.After(100 * time.Millisecond): // the guard is not part of the state
+		case <-deadline:
+			why, err := q.whyNeeded()
+			if err != nil {
+				why = err.Error()
+			}
+			q.Log.Warn("the agent is exiting before the cluster is ready for that; start it again soon",
+				"cause", why, "waited", switchoverTimeout)
 			return
 		}
 	}
 }
 
-// awaitsSuspension reports whether the primary may still have to give up its lease because of this
-// stop. Only the leader knows which other agents are down.
-func (q *Shutdown) awaitsSuspension(ctx context.Context, s model.State, absence Absence) bool {
-	self, primary := q.Group.Self, s.Primary.Node
+// isRelieved reports whether this agent may exit.
+func (q *Shutdown) isRelieved(s model.State) bool {
+	p, self := s.Primary, q.Group.Self
 	switch {
-	case s.Format < model.FormatSafeDefaults || primary == "" || s.FailoverMode() != model.FailoverAutomatic:
+	case p.Epoch == 0:
+		return true
+	case p.Node == self && p.Lease == nil && !q.Dismissed() && !s.Restore.Open():
 		return false
-	case primary == self && s.Primary.Lease == nil:
-		return !q.Dismissed() && !s.Restore.Open()
+	case s.Format < model.FormatSuspension: // the leader acknowledges nothing
+		why, err := q.whyNeeded()
+		return err == nil && why == "" || err != nil && p.Lease == nil && p.SyncReplicas == 0 && s.Switchover == nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	// Once a majority may exit, the cluster is ready for every stop, and cannot acknowledge more.
+	voters := q.Group.Voters()
+	majority := len(voters)/2 + 1
+	remaining := slices.DeleteFunc(voters, func(id model.NodeID) bool { return s.Members[id].IsStopAcknowledged() })
+	m := s.Members[self]
+	return m.IsStopAcknowledged() && m.Maintenance.BootID == q.BootID || len(remaining) < majority && (p.Node != self || p.Lease == nil)
+}
+
+func (q *Shutdown) whyNeeded() (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 	defer cancel()
-	r, err := q.Report(ctx)
-	if err != nil { // the leadership is moving, or the quorum is already lost
-		return s.Primary.Lease != nil && !isCovered(s)
-	}
-	v, holder := r.View, r.View.Nodes[primary]
-	switch {
-	case s.Primary.Lease == nil:
-		return holder.Reachable && holder.Status.Lease != nil
-	case r.State.Members[self].Want == model.WantActive: // the report is older than the announcement
-		return true
-	case primary == self && absence.DatabasesStay && !holder.Status.DatabasesStay:
-		return true
-	}
-	isPolled := func(n model.NodeView) bool { return n.Reachable || n.Unreachable() }
-	unpolled := slices.ContainsFunc(q.Group.Voters(), func(id model.NodeID) bool { return !isPolled(v.Nodes[id]) })
-	return v.StopsOutlastLease(&r.State) || unpolled && !isCovered(s) && QuorumWarning(r.State, v, self) != ""
-}
-
-// isCovered reports whether the primary's node is in maintenance, with a lease that outlasts it.
-func isCovered(s model.State) bool {
-	return s.Members[s.Primary.Node].Maintenance != nil && covers(s, s.Primary.Lease.Length)
-}
-
-// whyNeeded describes the harm of exiting now, or returns "" if the agent may exit.
-func (q *Shutdown) whyNeeded(s model.State, epoch uint64, inGrace bool) string {
-	isPrimary, held := s.Primary.Node == q.Group.Self, q.Lease()
-	// If the committed lease is shorter than the held one, the next renewal would shorten it.
-	extended := held != nil && covers(s, held.Length) && (s.Primary.Lease == nil || covers(s, s.Primary.Lease.Length))
-	switch {
-	case s.Members[q.Group.Self].Want == model.WantActive:
-		return "this node's maintenance has not been confirmed; the cluster may treat the agent's stop as a failure"
-	case isPrimary && (s.Switchover != nil || !extended):
-		return "neither a switchover nor a lease extension finished in time, so the primary will be fenced " +
-			"when its lease expires; start this agent again"
-	case isPrimary:
-	case s.Switchover != nil:
-		return "a switchover is still in progress; this node will not take part while the agent is stopped"
-	case s.Primary.Epoch != epoch && !q.replicatesIn(s.Primary.Epoch):
-		return "the database is not replicating from the new primary yet, and will serve stale data " +
-			"while the agent is stopped"
-	case inGrace && q.quorumWarning(s) != "":
-		return "the primary's agent is stopping too, and its lease has not been extended; start the " +
-			"agents again, or the primary will be fenced"
-	}
-	return ""
-}
-
-// covers reports whether a lease of the given length outlasts the maintenance of the primary's
-// node, if there is one.
-func covers(s model.State, length model.Duration) bool {
-	maintenance := s.Members[s.Primary.Node].Maintenance
-	return maintenance == nil || time.Now().Add(length.Std()).After(maintenance.Until.Add(-announceTimeout))
-}
-
-// replicatesIn reports whether every running replica on this node streams from the epoch's primary.
-func (q *Shutdown) replicatesIn(epoch uint64) bool {
-	for _, svc := range q.Services() {
-		in := svc.Instance
-		replicates := in.Streaming || in.Healthy && in.Following != "" // a delayed replica may not stream
-		if svc.Traits.Primaries == 1 && in.Running && in.Initialised && !(replicates && in.Epoch == epoch) {
-			return false
-		}
-	}
-	return true
+	return q.WhyNeeded(ctx)
 }
 
 func (q *Shutdown) transferLeadership() {
@@ -282,18 +226,18 @@ func (q *Shutdown) transferLeadership() {
 	}
 }
 
-// transferTargets returns the other voters whose agents are not stopping, best first: active,
-// caught up and not the primary.
+// transferTargets returns the other voters whose agents are not known to be stopping or down, best
+// first: active, caught up and not the primary. Raft commits nothing while it waits for a target.
 func (q *Shutdown) transferTargets() []model.NodeID {
 	s := q.Group.State()
 	ids := slices.DeleteFunc(q.Group.Voters(), func(id model.NodeID) bool {
-		return id == q.Group.Self || s.Members[id].Want == model.WantMaintenance
+		return id == q.Group.Self || s.Members[id].Want == model.WantMaintenance || q.lastView.Nodes[id].Unreachable()
 	})
 	rank := func(id model.NodeID) int {
 		switch m, ok := s.Members[id]; {
 		case !ok || m.Want != model.WantActive:
 			return 3
-		case !q.LastView.Nodes[id].Reachable || !q.LastView.Nodes[id].CaughtUp:
+		case !q.lastView.Nodes[id].Reachable || !q.lastView.Nodes[id].CaughtUp:
 			return 2
 		case s.Primary.Node == id:
 			return 1
@@ -320,7 +264,7 @@ func QuorumWarning(s model.State, v model.View, id model.NodeID) string {
 	const lost = "without this agent the cluster has no Raft quorum, so failover and repair are impossible"
 	endsQuorum := v.Raft[id] == model.Voter && left == v.Voters()/2 // so the lease can still be suspended
 	switch {
-	case s.Primary.Lease == nil, endsQuorum && s.Format >= model.FormatSafeDefaults:
+	case s.Primary.Lease == nil, endsQuorum:
 		return lost
 	case s.Primary.Node == id:
 		return lost + "; the primary can be fenced when its lease expires; start another agent first"
@@ -333,7 +277,7 @@ func QuorumWarning(s model.State, v model.View, id model.NodeID) string {
 // quorumWarning returns this node's QuorumWarning. A node that was not the leader knows only of the
 // agents that announced their stop.
 func (q *Shutdown) quorumWarning(s model.State) string {
-	v := q.LastView
+	v := q.lastView
 	if v.Raft == nil {
 		v.Raft, v.Nodes = map[model.NodeID]model.Suffrage{}, map[model.NodeID]model.NodeView{}
 		for _, server := range q.Group.Raft.Configuration() {

@@ -72,6 +72,7 @@ var Requests = map[model.RequestKind]Action{
 var Transitions = map[model.TransitionKind]Action{
 	model.TransitionPrimary:         {Needs: Databases},
 	model.TransitionLease:           {Needs: Databases | Lease},
+	model.TransitionSuspend:         {Needs: Databases | Lease},
 	model.TransitionSyncReplicas:    {Needs: Lease},
 	model.TransitionManageSync:      {Needs: Lease},
 	model.TransitionHistory:         RelyOnPrimary,

@@ -94,7 +94,10 @@ func (b *Budget) isGoing(node model.NodeID, slot string) bool {
 func (b *Budget) admitFence(a Action) upgrade.Gate {
 	primary, svc := b.c.State.Primary.Node, b.c.PrimaryService()
 	serving := svc.LastKnown().Writable && svc.LastKnown().Refuses == ""
-	if !svc.Traits.FenceStops || !serving || b.c.State.Members[primary].Want != model.WantActive {
+	want := b.c.State.Members[primary].Want
+	// A stopping agent cannot wait for the budget once its switchover has begun.
+	hasChoice := want == model.WantActive || want == model.WantMaintenance && !isPrimaryGoingDown(b.c) && b.c.State.Switchover == nil
+	if !svc.Traits.FenceStops || !serving || !hasChoice {
 		return upgrade.Gate{}
 	}
 	return b.admitStop(primary, a.Slot, a.Purpose)

@@ -51,6 +51,8 @@ func SetLease(tx *txn.Tx, next *model.Lease, suspension string) error {
 		tx.Event("lease", model.EventLeaseRemoved, p.Node, 0, false,
 			"%s; primary %s no longer needs a lease", change, tx.Name(p.Node))
 		return nil
+	case tx.State.Suspension != nil:
+		return txn.Refuse("the primary cannot get a lease while automatic failover is suspended")
 	case next.Length < model.MinLeaseTTL || next.Longest < next.Length:
 		return txn.Refuse("invalid lease for the primary: its duration (%s) must be between the minimum and "+
 			"the longest duration granted so far (%s)", next.Length, next.Longest)
@@ -123,6 +125,8 @@ func Commit(tx *txn.Tx, t model.Transition) error {
 		return txn.Refuse("the database is not initialised")
 	case p.Epoch == 0:
 		tx.RecordFirstVersion(t.Goal)
+	case tx.State.Failover != nil && tx.State.Failover.KeepsWrites && t.Lost:
+		return txn.Refuse("the failover could lose acknowledged writes, and nobody has accepted that")
 	case tx.State.Failover != nil:
 		err = commitFailover(tx, m)
 	default:
