@@ -43,4 +43,4 @@ func See(v *model.View, p model.Primary, id model.NodeID, old model.NodeView, s 
 }
 
 // Miss returns the view of a member after a status call has failed.
-func Miss(old model.NodeView) model.NodeView { return withoutReport(old, "") }
+func Miss(old model.NodeView) model.NodeView { return withoutReport(old, "no answer") }

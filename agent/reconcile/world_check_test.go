@@ -123,6 +123,7 @@ func (w *world) endFaults() {
 	w.recovered = true
 	w.restartAgents()
 	w.drill()
+	w.drillAgentStops()
 }
 
 // liftDesiredReleases ends the quarantine of working releases that were blamed for a fault.

@@ -18,20 +18,21 @@ type failoverModel struct {
 
 	commitDelay time.Duration // added to each commit by a script
 
-	queue     eventQueue
-	told      int
-	blocked   map[[2]*simNode]bool // the links, from one host to another, that drop messages
-	ready     bool                 // the leader has committed its first barrier
-	proposing bool
-	proposed  []model.Transition // by the decision that awaits its commit
-	asks      []model.Request    // requests that wait for the commit
-	edgeAt    time.Time
-	judged    model.ServiceStatus // the primary's status at the last decision
-	yielded   bool                // a failover was followed by a corrective switchover
-	slow      time.Time           // lease grants are slow until this time
-	seen      time.Duration       // when the last lease was granted, as the leader knew on proposing a failover
-	quiet     bool                // the only disturbance is a restart of the agents
-	before    map[*simNode]model.Result
+	queue       eventQueue
+	told        int
+	blocked     map[[2]*simNode]bool // the links, from one host to another, that drop messages
+	ready       bool                 // the leader has committed its first barrier
+	proposing   bool
+	proposed    []model.Transition // by the decision that awaits its commit
+	asks        []model.Request    // requests that wait for the commit
+	edgeAt      time.Time
+	judged      model.ServiceStatus // the primary's status at the last decision
+	acceptsLoss bool                // the last request for a failover has named that consent
+	yielded     bool                // a failover was followed by a corrective switchover
+	slow        time.Time           // lease grants are slow until this time
+	seen        time.Duration       // when the last lease was granted, as the leader knew on proposing a failover
+	quiet       bool                // the only disturbance is a restart of the agents
+	before      map[*simNode]model.Result
 }
 
 // automatic makes every second world one with automatic failover.
@@ -161,6 +162,10 @@ func (w *world) checkFailoverLoss(before model.State) {
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
 	lost := missing(w.acked, to.db.log)
 	consent := f.By != "" && (f.Dead || f.To != "" || f.Cause == model.CauseForced)
+	if consent && before.Format >= model.FormatLossConsent && !w.acceptsLoss {
+		w.counts["failovers that had to keep all writes"]++
+		w.checkNothingLost(to, lost, "nobody has accepted a loss")
+	}
 	if sw := w.state.Switchover; sw != nil && sw.From == to.id && !consent {
 		w.yielded = true // a switchover to a more advanced node follows, and is checked instead
 		w.counts["failovers"]++
@@ -181,7 +186,7 @@ func (w *world) checkFailoverLoss(before model.State) {
 	}
 	if w.byDefault && !consent && !restored && before.ForbidsLoss() {
 		w.counts["failovers with the default durability"]++
-		w.checkNothingLost(to, lost)
+		w.checkNothingLost(to, lost, "the durability is the default")
 	}
 	if !consent && p.SyncReplicas == 0 && to != from && !restored {
 		w.checkLag(to, p.History)
@@ -220,11 +225,11 @@ func (w *world) checkFailoverLoss(before model.State) {
 
 // checkNothingLost reports a violation if a member has an acknowledged write that the new primary
 // lacks, unless a fault has destroyed a copy of that write.
-func (w *world) checkNothingLost(to *simNode, lost []int) {
+func (w *world) checkNothingLost(to *simNode, lost []int, promise string) {
 	intact := slices.DeleteFunc(slices.Clone(lost), func(id int) bool { return w.damaged[id] })
 	for _, n := range w.nodes {
 		if kept := countHeld(intact, n.db.durableLog()); kept > 0 && !n.gone && !w.state.IsSuperseded(n.id) {
-			w.violated("I2", "with the default durability, %s lacks %d acknowledged writes that %s has", to.name, kept, n.name)
+			w.violated("I2", "%s, but %s lacks %d acknowledged writes that %s has", promise, to.name, kept, n.name)
 		}
 	}
 }
@@ -251,9 +256,21 @@ func (w *world) afterDecision() {
 
 // failoverUnsettled returns how automatic failover differs from the desired state, or "".
 func (w *world) failoverUnsettled() string {
-	if !w.auto {
-		return ""
+	active := w.doc.Database.Failover.Mode == model.FailoverAutomatic && w.doc.Nodes >= 3
+	switch why := w.leaseUnsettled(); {
+	case !w.auto:
+	case why != "":
+		return why
+	case w.state.Suspension != nil:
+		return "a suspension lasts"
+	case active && (w.leader == nil || w.leader.id == w.state.Primary.Node):
+		return "there is no Raft leader, or it is on the primary's node"
 	}
+	return ""
+}
+
+// leaseUnsettled returns how the lease and the durability differ from the desired state, or "".
+func (w *world) leaseUnsettled() string {
 	p, doc := w.state.Primary, w.doc.WithDefaults()
 	l, policy := p.Lease, doc.Database.Failover
 	switch {
@@ -271,8 +288,6 @@ func (w *world) failoverUnsettled() string {
 		return "the lease has another length"
 	case !w.holds(w.byID(p.Node), p.Epoch):
 		return "the lease is not held"
-	case w.leader == nil || w.leader.id == p.Node:
-		return "there is no Raft leader, or it is on the primary's node"
 	}
 	return ""
 }

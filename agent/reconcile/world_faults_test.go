@@ -148,7 +148,11 @@ func (w *world) publishLeaseTTL() {
 
 func (w *world) requestFailover() {
 	if n := w.primary(); n != nil && w.ready {
-		w.request(model.Request{Kind: model.RequestFailover, Dead: w.rng.IntN(2) == 0 && w.isDead(n)})
+		r := model.Request{Kind: model.RequestFailover, Dead: w.rng.IntN(2) == 0 && w.isDead(n)}
+		if r.Dead && w.rng.IntN(2) == 0 {
+			r.Consent = model.ConsentTo(model.CostLostWrites)
+		}
+		w.request(r)
 	}
 }
 

@@ -47,6 +47,9 @@ var hostIncidentTypes = slices.Concat([]incidentType{
 
 // withHostIncidents leaves other worlds the same types, so that their seeds keep their meaning.
 func (w *world) withHostIncidents(types []incidentType) []incidentType {
+	if w.hasAgentStops() {
+		types = slices.Concat(types, stopIncidentTypes)
+	}
 	if w.server != nil {
 		types = slices.Concat(types, templateIncidentTypes)
 	}
@@ -199,6 +202,9 @@ func TestWorldWithHostWork(t *testing.T) {
 		for what, n := range w.counts {
 			counts[what] += n
 		}
+	}
+	if *worldSeeds >= 100 {
+		requireEveryRequest(t, counts, true)
 	}
 	for _, what := range []string{"reboots in a turn", "passes complete", "clusters stopped"} {
 		if t.Logf("%8d %s", counts[what], what); counts[what] == 0 && *worldSeeds >= 100 {

@@ -151,6 +151,9 @@ func requests(rate int, scale func(*world) int, hasNode bool, kinds ...model.Req
 			if kind == model.RequestFullBackup || kind == model.RequestVerifyBackup {
 				r.Second = w.picksSecond()
 			}
+			if kind == model.RequestFullBackup { // the requests of a backup share one incident
+				r.Kind = []model.RequestKind{kind, model.RequestBackup, model.RequestListBackups}[w.turns%3]
+			}
 			if kind == model.RequestLift {
 				r.Release = "demodb/" + w.version("3")
 			}
@@ -199,7 +202,7 @@ func (w *world) injectIncidents() {
 
 // findIncidentType returns nil for an unknown name.
 func findIncidentType(name string) *incidentType {
-	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes, hostIncidentTypes, templateIncidentTypes} {
+	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes, hostIncidentTypes, stopIncidentTypes, templateIncidentTypes} {
 		if i := slices.IndexFunc(types, func(t incidentType) bool { return t.name == name }); i >= 0 {
 			return &types[i]
 		}

@@ -43,6 +43,7 @@ type simNode struct {
 	hostServices
 	portState
 	hostWork
+	agentStop
 }
 
 type runningStep struct {
@@ -117,6 +118,7 @@ func (n *simNode) crashAgent() {
 func (n *simNode) startAgent() {
 	n.alive, n.agent, n.exiting, n.wakes = true, true, false, time.Time{}
 	n.bootID++
+	n.agentStop = agentStop{}
 	n.db.place, n.db.before, n.db.earlier, n.db.streamedFrom = model.Place{}, nil, nil, ""
 	n.restarts = n.pending
 }

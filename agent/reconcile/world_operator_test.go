@@ -78,19 +78,29 @@ func (w *world) checkRemedies() {
 				a.Kind != model.ActionRequest || a.Request.Node == model.AnyNode || a.Request.Kind == model.RequestManage {
 				continue
 			}
-			if o.checked = true; !w.isShown(x, option) {
-				continue
+			o.checked = true
+			if shown := w.shown(x, option); shown != nil {
+				w.counts["remedies checked"]++
+				w.requireAdmitted(x, shown[0].Request)
 			}
-			w.counts["remedies checked"]++
-			w.requireAdmitted(x, a.Request)
 		}
 	}
 }
 
-// isShown reports whether the leader's report has an alternative of a wait.
-func (w *world) isShown(x model.Wait, option []model.Action) bool {
-	shown := judge.Waits(w.state, w.view, w.now, []model.Wait{x})[0].Remedy.Options()
-	return slices.ContainsFunc(shown, func(o []model.Action) bool { return slices.Equal(o, option) })
+// shown returns an alternative of a wait as the leader's report has it, which may add the consent to
+// lose writes, or nil.
+func (w *world) shown(x model.Wait, option []model.Action) []model.Action {
+	for _, o := range judge.Waits(w.state, w.view, w.now, []model.Wait{x})[0].Remedy.Options() {
+		if slices.EqualFunc(o, option, func(a, b model.Action) bool {
+			if a.Request.Consent == b.Request.Consent.With(model.CostLostWrites) {
+				a.Request.Consent = b.Request.Consent
+			}
+			return a == b
+		}) {
+			return o
+		}
+	}
+	return nil
 }
 
 func (w *world) requireAdmitted(x model.Wait, r model.Request) {
@@ -135,9 +145,14 @@ func (w *world) follow(x model.Wait, option []model.Action) bool {
 		return false
 	}
 	a := actions[0]
-	if (o.followed > 0 || mayEndByItself(a)) && w.now.Sub(o.noticed) < consentDelay || !w.justifies(a) || !w.isShown(x, option) {
+	if (o.followed > 0 || mayEndByItself(a)) && w.now.Sub(o.noticed) < consentDelay || !w.justifies(a) {
 		return false
 	}
+	shown := w.shown(x, option)
+	if shown == nil {
+		return false
+	}
+	a = shown[slices.Index(option, a)]
 	if o.followed == maxFollowed {
 		w.violated("remedy", "the remedy %q of wait %s does not help:%s", a, x.Code, w.describeWaits())
 	}
@@ -249,7 +264,7 @@ func (w *world) send(x model.Wait, r model.Request, again bool) {
 		return
 	case r.Kind == model.RequestUndoMajor:
 		w.undoesOnce = false
-	case r.Kind == model.RequestFailover && (r.Dead || r.Node != "") && !w.mayNeedConsent():
+	case r.Kind == model.RequestFailover && (r.Dead || r.Node != "") && !w.mayNeedConsent() && (w.state.Failover == nil || !w.state.Failover.KeepsWrites):
 		w.violated("operator", "no data were destroyed, but a failover needs consent:%s", w.describeWaits())
 	case r.Node == model.AnyNode: // name one only if Ferryman's own choice was not enough
 		if r.Node = ""; again {

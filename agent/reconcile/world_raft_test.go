@@ -90,7 +90,8 @@ func (w *world) barrier(n *simNode, term uint64) {
 func (w *world) replicateState() {
 	l, term := w.leader, w.term
 	for _, n := range w.nodes {
-		if w.raft[n.id] == "" || n.knows.LastEvent == w.state.LastEvent && n.leader == l && n.informed || w.faults && w.rng.IntN(6) == 0 {
+		isCurrent := n.knows.LastEvent == w.state.LastEvent && (n.knows.Suspension == nil) == (w.state.Suspension == nil)
+		if w.raft[n.id] == "" || isCurrent && n.leader == l && n.informed || w.faults && w.rng.IntN(6) == 0 {
 			continue
 		}
 		w.later(n, w.delay(), func() {
@@ -268,6 +269,7 @@ func (w *world) status(n *simNode) model.NodeStatus {
 			in.Incompatible = "it has another collation version"
 		}
 		in.SyncReplicas = w.sync
+		n.showStop(&st)
 		if h := n.held; h.epoch > 0 && w.holds(n, h.epoch) && w.isGuarded(n) {
 			st.Lease = &model.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: model.Duration(h.length), Revision: h.revision}
 		}

@@ -76,6 +76,8 @@ var (
 		"agents paused", "guards paused", "guards killed", "guards that killed", "databases hung", "cuts from the leader", "one-way cuts", "splits", "slow answers",
 		"mode changes in force", "lengths of the lease in force", "leases held", "leases expired", "leases waited out", "fence receipts",
 		"deposed leaders that answered", "failovers", "failovers by an operator", "writes lost", "quiet restarts of agents",
+		"agents stopped", `stops of agents under hold ""`, `stops of agents under hold "freeze"`,
+		`stops of agents under hold "pause-management"`, "failovers that had to keep all writes",
 		"ports closed", "lossy hosts", "failovers forced", "isolated primaries replaced",
 		"blackouts", "databases that came back older", "databases that loaded for long", "full disks", "writes lost with their disks",
 		"formats raised", "logins refused", "slow promotions", "members out of the synchronous set", "restricted replicas ahead",
@@ -83,7 +85,7 @@ var (
 		string(badRecovery), string(handPromoted)}
 	triedWithMemory = []string{"databases that came back empty"}
 	triedWithStops  = []string{"histories kept", "fences that stopped", "fences of what was down", "clusters demoted", "clusters promoted",
-		"collations changed", "failovers with the default durability"}
+		"primaries reopened without a leader", "collations changed", "failovers with the default durability"}
 	triedWithBackups = []string{"backups", "restores complete", "restores failed", "bootstraps"}
 	triedWithGroups  = []string{"databases without a group", "stops refused"}
 	triedWithRoles   = []string{
@@ -222,6 +224,9 @@ func TestWorld(t *testing.T) {
 	}
 	if *worldSeeds < 2000 {
 		return // too few to meet every rare fault
+	}
+	if *worldKind == "all" {
+		requireEveryRequest(t, counts, false)
 	}
 	for _, k := range toTry() {
 		if counts[k] == 0 {

@@ -174,7 +174,9 @@ func (w *world) log(format string, args ...any) {
 }
 
 func (w *world) commit(c state.Command) bool {
-	c.At = w.now
+	if c.At = w.now; c.Request != nil {
+		w.counts["request "+string(c.Request.Kind)]++
+	}
 	next, events, err := state.Apply(w.state, c)
 	if err != nil {
 		w.log("refused: %v", err)
@@ -182,6 +184,9 @@ func (w *world) commit(c state.Command) bool {
 	}
 	before := w.state
 	w.state = next
+	if r := c.Request; r != nil && r.Kind == model.RequestFailover {
+		w.acceptsLoss = r.AcceptLoss || r.Consent.Covers(model.CostLostWrites) || before.Format < model.FormatLossConsent
+	}
 	w.checkNewSteps(before)
 	w.checkDestroyedHosts(before)
 	w.checkSettings(before)
@@ -434,6 +439,7 @@ func (w *world) turn(step time.Duration) {
 		w.superviseAgent(n)
 		w.stream(n)
 		w.finishShutdown(n)
+		w.reopenWithoutLeader(n)
 	}
 	w.heartbeat()
 	if w.kind == kindRoles {
