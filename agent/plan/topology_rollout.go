@@ -18,12 +18,13 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 		s, _ := c.PlacedAt(n.ID(), n.Slot)
 		return s
 	}
+	const outOfTurn = -1
 	rank := func(n upgrade.Node) int {
 		switch s := placed(n); {
 		case s.MayServe():
 			return 2*s.Tier + 1
 		case r.Status == model.PartReverting && s.Traits.Grouped, needsUpdateOutOfTurn(c, r, s):
-			return -1 // the others cannot be stopped until it is back
+			return outOfTurn // the others cannot be stopped until it is back
 		default:
 			return 2 * s.Tier
 		}
@@ -33,7 +34,7 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 	})
 	first := remaining[0]
 	if formsWaves(c, first) {
-		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return placed(n).Tier != placed(first).Tier })
+		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return placed(n).Tier != placed(first).Tier && rank(n) != outOfTurn })
 	} else if placed(first).MayServe() {
 		return remaining[:1]
 	}
