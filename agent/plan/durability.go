@@ -88,7 +88,7 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // shouldManageSync returns what State.ManagesSync should be, given the running primary's report.
 func shouldManageSync(c *facts.Cluster) bool {
 	switch svc := c.PrimaryService(); {
-	case c.State.Format < model.FormatSafeDefaults || c.State.Accepted == nil || !svc.Traits.Can(model.OpSync):
+	case c.State.Accepted == nil || !svc.Traits.Can(model.OpSync):
 		return false
 	case c.State.Accepted.Document.Database.Durability != "":
 		return true

@@ -19,7 +19,6 @@ import (
 // replaysOldFormats lists state.Apply and what it calls in other packages.
 var replaysOldFormats = []string{
 	"agent/state/", "model/failover.go", "model/membership.go", "model/state.go", "upgrade/budget.go",
-	"model/lease.go", "agent/plan/durability.go", "agent/internal/lifecycle/shutdown.go",
 }
 
 // No agent runs below model.OldestFormat, so only the replay of a stored Raft log may ask whether
