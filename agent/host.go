@@ -106,7 +106,8 @@ func openHost(
 }
 
 // checkUnitProgram fails if /usr/bin/ferryman, which starts the database, predates major upgrades
-// and so would start half-converted data at boot. A rollout upgrades the agent but not that file.
+// and so would start half-converted data at boot, or if its Debian package lets pg_dropcluster
+// delete the upgraded database. A rollout upgrades the agent but not the package.
 func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	const program = "/usr/bin/ferryman"
 	if lifecycle.RunningRelease(releases) == "" {
@@ -115,6 +116,11 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	if err := exec.CommandContext(ctx, program, "relocate", "--force", "--help").Run(); err != nil {
 		return fmt.Errorf("%w: %s, which starts the database, is too old for a major upgrade (%w); upgrade "+
 			"Ferryman's own package on this host", model.ErrRefused, program, err)
+	}
+	_, notDebian := os.Stat("/usr/lib/ferryman/check-removal")
+	if _, unguarded := os.Stat("/usr/lib/ferryman/pg_dropcluster"); notDebian == nil && unguarded != nil {
+		return fmt.Errorf("%w: Ferryman's own package on this host is too old to protect the upgraded database "+
+			"from pg_dropcluster; upgrade that package", model.ErrRefused)
 	}
 	return nil
 }

@@ -117,7 +117,7 @@ type HostStatus struct {
 	Packages map[string]string `json:"packages,omitempty"`
 	// UpdateProgram reports that root has installed a program for passes.
 	UpdateProgram bool `json:"updateProgram,omitempty"`
-	// Relocates reports that `ferryman relocate` is needed, and that root lets Ferryman start it.
+	// Relocates reports that `ferryman relocate` is needed.
 	Relocates bool `json:"relocates,omitempty"`
 	// Problems are what keeps the agent from controlling its units, or the guard from fencing. Each
 	// ends with its remedy.

@@ -30,6 +30,7 @@ contents:
   - {src: configs/hosts/update-apt, dst: /usr/lib/ferryman/host-update, packager: deb, file_info: {mode: 0755}}
   - {src: configs/hosts/update-dnf, dst: /usr/lib/ferryman/host-update, packager: rpm, file_info: {mode: 0755}}
   - {src: packaging/etc/check-removal, dst: /usr/lib/ferryman/check-removal, packager: deb, file_info: {mode: 0755}}
+  - {src: packaging/etc/pg_dropcluster, dst: /usr/lib/ferryman/pg_dropcluster, packager: deb, file_info: {mode: 0755}}
   - {src: packaging/etc/apt.conf, dst: /etc/apt/apt.conf.d/60ferryman, packager: deb, type: config|noreplace, file_info: {mode: 0644}}
   - {src: packaging/etc/host.rules, dst: /usr/share/polkit-1/rules.d/ferryman-host.rules, file_info: {mode: 0644}}
   - {src: packaging/etc/sysusers.conf, dst: /usr/lib/sysusers.d/ferryman.conf, file_info: {mode: 0644}}
@@ -56,6 +57,8 @@ scripts:
   postinstall: packaging/scripts/postinst
   preremove: packaging/scripts/prerm
   postremove: packaging/scripts/postrm
+deb:
+  triggers: {interest_noawait: [/usr/bin/pg_ctlcluster]} # postinst diverts pg_dropcluster
 apk:
   scripts: {postupgrade: packaging/scripts/postinst}
 archlinux:

@@ -23,11 +23,6 @@ import (
 // UpdateProgram returns the program that a pass runs as root. Installing it opts the host in.
 func UpdateProgram(i config.Instance) string { return filepath.Join(i.ConfigDir(), "host-update") }
 
-// RelocationPermit returns the file with which root lets Ferryman run `ferryman relocate`.
-func RelocationPermit(i config.Instance) string {
-	return filepath.Join(i.ConfigDir(), "allow-relocate")
-}
-
 // rebootPermit returns the file with which root allows reboots on a host without UpdateProgram.
 func rebootPermit(i config.Instance) string { return filepath.Join(i.ConfigDir(), "allow-reboot") }
 
@@ -45,20 +40,27 @@ func ParseHostTask(text string) (model.Op, error) {
 	return "", fmt.Errorf("%w: %.100q is not a task for the host", model.ErrInvalid, text)
 }
 
+// HostTaskUnit returns the name of the root unit that runs a task.
+func HostTaskUnit(i config.Instance, op model.Op) string {
+	return strings.Replace(i.InstallerPrefix(), "install", "host", 1) + hostRequest(op).id + ".service"
+}
+
 // StartHostTask starts the root unit of a task, and returns once that has asked for its turn.
 func (c Client) StartHostTask(ctx context.Context, op model.Op, policy model.HostPolicy) error {
-	r, prefix := hostRequest(op), strings.Replace(c.Instance.InstallerPrefix(), "install", "host", 1)
-	return c.startUnit(ctx, r, prefix+r.id+".service", model.Document{Nodes: 1, Hosts: policy})
+	return c.startUnit(ctx, hostRequest(op), HostTaskUnit(c.Instance, op), model.Document{Nodes: 1, Hosts: policy})
 }
 
 // AuthorizeHostTask returns the policy under which root runs a task, or why it refuses.
 func (r Root) AuthorizeHostTask(op model.Op) (policy model.HostPolicy, err error) {
+	// A relocation completes an upgrade that root has permitted. It takes no input from the agent,
+	// and does nothing unless the data are of another version than their unit.
+	if op == model.OpHostRelocate {
+		return policy, nil
+	}
 	i := config.InstanceOf(r.Config)
 	inConfigDir := func(path string) string { return filepath.Join(filepath.Dir(r.Config), filepath.Base(path)) }
 	permit := inConfigDir(UpdateProgram(i))
-	if _, err := os.Lstat(permit); op == model.OpHostRelocate {
-		permit = inConfigDir(RelocationPermit(i))
-	} else if op == model.OpHostReboot && err != nil {
+	if _, err := os.Lstat(permit); op == model.OpHostReboot && err != nil {
 		permit = inConfigDir(rebootPermit(i))
 	}
 	if err := checkRootOwned(permit); errors.Is(err, fs.ErrNotExist) {

@@ -30,7 +30,7 @@ func TestRootAuthorizesWorkOnItsHost(t *testing.T) {
 		{name: "a reboot", task: "reboot", permit: "allow-reboot", mode: 0o644, request: reboots},
 		{name: "a reboot without the policy", task: "reboot", permit: "allow-reboot", mode: 0o644, request: pass, want: "does not ask"},
 		{name: "reboots allow no update", task: "update", permit: "allow-reboot", mode: 0o755, request: pass, want: "create "},
-		{name: "updates allow no relocation", task: "relocate", permit: "host-update", mode: 0o755, request: pass, want: "allow-relocate"},
+		{name: "a relocation needs no permit", task: "relocate"},
 	} {
 		h := newHost(t)
 		if tt.signs {

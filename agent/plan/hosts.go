@@ -129,34 +129,45 @@ func passBakeGate(c *facts.Cluster) upgrade.Gate {
 	return upgrade.Gate{}
 }
 
-// startDueTask starts a relocation that root has allowed, or a reboot that the policy asks for. A
+// startDueTask starts a relocation after a major upgrade, or a reboot that the policy asks for. A
 // host that has declined does not keep the others waiting.
 func startDueTask(c *facts.Cluster, p *proposal) {
+	major := cmp.Or(c.State.Major, &model.MajorUpgrade{Phase: model.MajorComplete})
 	tasks := []struct {
-		op   model.Op
-		name string
-		due  func(*model.HostStatus) bool
+		op        model.Op
+		name      string
+		firstStep uint64
+		due       func(model.NodeID, *model.HostStatus) bool
 	}{
-		{model.OpHostRelocate, "relocation", func(h *model.HostStatus) bool { return h.Relocates && !c.State.Major.Open() }},
-		{model.OpHostReboot, "reboot", func(h *model.HostStatus) bool { return c.State.HostPolicy().RebootWhenNeeded && h.WhyReboot() != "" }},
+		// A node that still has a stage is about to get data of another version, as after an undo.
+		{model.OpHostRelocate, "relocation", major.FirstStep, func(id model.NodeID, h *model.HostStatus) bool {
+			return h.Relocates && !major.Open() && major.Nodes[id] == ""
+		}},
+		{model.OpHostReboot, "reboot", 0, func(_ model.NodeID, h *model.HostStatus) bool {
+			return c.State.HostPolicy().RebootWhenNeeded && h.WhyReboot() != ""
+		}},
 	}
+	isRejoining := func(n upgrade.Node) bool { return n.Down != "" || major.Nodes[n.ID()] != "" }
 	for _, task := range tasks {
 		isDue := func(n upgrade.Node) bool {
-			return n.View.Reachable && n.View.Status.Host != nil && task.due(n.View.Status.Host)
+			return n.View.Reachable && n.View.Status.Host != nil && task.due(n.ID(), n.View.Status.Host)
 		}
 		if !slices.ContainsFunc(c.Staying, isDue) {
 			continue
 		}
 		for _, n := range hostsInOrder(c, isDue) {
 			next := hostTask(task.op, n)
-			switch last, gate := c.Steps.AttemptsOf(next, 0).Last(), hostTaskGate(c); {
+			switch last, gate := c.Steps.AttemptsOf(next, task.firstStep).Last(), hostTaskGate(c); {
 			case !gate.Open():
 				p.add(gate.Prefixed("the %s of host %s is waiting: ", task.name, n.Name()).Wait(n.ID()))
+			case task.op == model.OpHostRelocate && n.Primary && slices.ContainsFunc(c.Staying, isRejoining):
+				// It may need a relocation too, which would cost a second switchover.
+				p.wait("turn", n.ID(), "the relocation of host %s is waiting until all replicas are healthy", n.Name())
 			case last != nil && !last.Open() && c.Now.Sub(last.Outcome.Ended) < hostTaskRetry:
 				p.wait("backoff", n.ID(), "the %s of host %s will be tried again at %s%s", task.name, n.Name(),
 					facts.Clock(last.Outcome.Ended.Add(hostTaskRetry)), upgrade.Detail(last.Outcome.Reason))
 			default:
-				p.attempt(c, next, 0)
+				p.attempt(c, next, task.firstStep)
 				return
 			}
 		}

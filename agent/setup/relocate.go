@@ -49,6 +49,8 @@ type Relocation struct {
 	AsUser func(user string, r engine.Relocation, apply bool) error
 	// Unhold releases the packages of a major version.
 	Unhold func(major string) error
+	// ResumeUnit is the unit that completes an interrupted relocation.
+	ResumeUnit string
 
 	record relocationRecord
 }
@@ -185,7 +187,11 @@ func (m *Relocation) move(units []string) error {
 	barrier := "# Written by `ferryman relocate`. If that was interrupted, run it again.\n" +
 		"[Unit]\nConditionPathExists=!" + escape(relocationFile(h.Instance)) + "\n"
 	for _, unit := range units {
-		if err := writeFile(filepath.Join(h.Root, unitsDir, unit+".d", barrierDropIn), barrier, 0o644); err != nil {
+		text := barrier
+		if unit == h.Instance.AgentUnit() { // systemd starts this dependency even if the condition fails
+			text += "Wants=" + m.ResumeUnit + "\n"
+		}
+		if err := writeFile(filepath.Join(h.Root, unitsDir, unit+".d", barrierDropIn), text, 0o644); err != nil {
 			return err
 		}
 	}

@@ -87,7 +87,7 @@ func misplacement(s engine.Service) string {
 		return ""
 	}
 	return fmt.Sprintf("PostgreSQL %s runs in the unit and directories of version %s, whose packages must stay "+
-		"installed; once the major upgrade is complete, run `sudo ferryman relocate` on each host", major, old.major)
+		"installed; Ferryman will relocate it once the major upgrade is complete", major, old.major)
 }
 
 // planRelocation implements engine.Descriptor.Relocation.

@@ -138,9 +138,11 @@ func settledVersion(r model.Report) (version string, err error) {
 	}
 	version = instanceOn(r, harness.PrimaryHost(r)).Version
 	for id, member := range s.Members {
-		switch in := instanceOn(r, member.Name); {
+		switch in, host := instanceOn(r, member.Name), r.View.Nodes[id].Status.Host; {
 		case !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp || member.Want != model.WantActive:
 			return "", fmt.Errorf("%s is unreachable or not active", member.Name)
+		case len(s.Turns) > 0 || major.In(model.MajorComplete) && (host == nil || host.Relocates):
+			return "", errors.New("the hosts are being relocated")
 		case major.IsReserve(id):
 			if in.Reserve == nil || in.Reserve.Checked.IsZero() || in.Reserve.Problem != "" {
 				return "", fmt.Errorf("the reserve %s reports %+v", member.Name, in.Reserve)

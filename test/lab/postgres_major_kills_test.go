@@ -178,14 +178,14 @@ func (m *majorTest) proceed(t *testing.T, r model.Report) {
 	}
 }
 
-// relocateLikePGDG runs `ferryman relocate`, which must leave data directories with a mount point
+// relocateLikePGDG awaits the relocation, which must leave data directories with a mount point
 // in place. After `ferryman hand-back` and a reboot, the new version's own unit must start each
 // server.
 func (m *majorTest) relocateLikePGDG(t *testing.T) {
 	m.ferryman(t, "n1", "rollout release-reserve --yes")
 	m.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))
 	m.awaitSettled(t, m.next)
-	m.onAll(t, inSrv+"timeout 300 ferryman relocate --yes; rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
+	m.onAll(t, inSrv+"rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
 		"apt-get purge -y postgresql-15")
 	m.awaitSettled(t, m.next)
 	_, handBack, _ := handBackCommands(t)

@@ -155,8 +155,11 @@ func (g majorGuide) runUpgrade(t *testing.T) {
 	g.expectNoClientError(t)
 
 	primary := harness.PrimaryHost(r)
-	g.awaitOutput(t, primary, "status", "sudo ferryman relocate")
+	g.awaitOutput(t, primary, "status", "will relocate")
 	g.mustFail(t, primary, "apt-get purge -y --allow-change-held-packages postgresql-15", "`ferryman relocate` first")
+	for _, host := range labHosts { // the reserve too
+		g.mustFail(t, host, "pg_dropcluster --stop 15 main", "refused by Ferryman")
+	}
 	g.mustFail(t, primary, g.relocate, "release-reserve")
 }
 
@@ -169,20 +172,23 @@ func (g majorGuide) runUndo(t *testing.T) {
 }
 
 func (g majorGuide) removeOldVersion(t *testing.T) {
-	g.runBlock(t, "n2", g.release)
-	g.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))
-	host := harness.Replicas(g.awaitSettled(t, g.next))[0]
+	r := g.currentReport(t)
+	host := r.State.Members[r.State.Major.Reserve].Name
 
-	// Kill `ferryman relocate` after it has renamed the directories. In that state, neither the
-	// agent nor a server may start.
+	// Kill one relocation after it has renamed the directories. In that state no server may start,
+	// and starting the agent, as at a boot, completes the relocation.
 	g.run(t, host, `printf '#!/bin/sh\n[ -e /etc/postgresql/15/main ] || exec kill -KILL $PPID\nexec /bin/systemctl "$@"\n' \
-		>/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl
-		! ferryman relocate --yes; rm /usr/local/bin/systemctl; test -e /etc/ferryman/relocating`)
-	g.run(t, host, "systemctl daemon-reload; systemctl start ferryman postgresql@17-main postgresql@15-main || true; "+
+		>/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl`)
+	g.runBlock(t, "n2", g.release)
+	g.run(t, host, `timeout 240 sh -c 'while [ -e /etc/postgresql/15/main ] || /bin/systemctl -q is-active ferryman-host@relocate
+		do sleep 1; done'; rm /usr/local/bin/systemctl; test -e /etc/ferryman/relocating`)
+	g.run(t, host, "systemctl daemon-reload; systemctl start postgresql@17-main postgresql@15-main || true; "+
 		"! systemctl is-active ferryman postgresql@17-main postgresql@15-main")
+	g.run(t, host, "systemctl start ferryman")
 
-	g.onAll(t, inSrv+"timeout 300 sh -euc '"+g.relocate+"'")
 	g.awaitSettled(t, g.next)
+	g.mustFail(t, host, "pg_dropcluster --stop 15 main", "does not exist")
+	g.onAll(t, inSrv+"timeout 300 sh -euc '"+g.relocate+"'")
 	g.awaitOutputOnAll(t, "pg_lsclusters -h | sed 's/,recovery//' | cut -d' ' -f1-4,6", "17 main 5432 online /var/lib/postgresql/17/main")
 	g.awaitOutputOnAll(t, "systemctl show --value -p LimitNOFILE postgresql@17-main", "12345")
 	g.onAll(t, `cd /; test -z "$(ls -d /var/lib/postgresql/15 /etc/postgresql/15 /etc/systemd/system/*@15-* 2>/dev/null)"

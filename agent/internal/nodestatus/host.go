@@ -86,8 +86,8 @@ func (p *HostProbe) observe(ctx context.Context, host model.HostStatus) model.Ho
 		host.AbandonedTurn = ""
 	}
 	host.UpdateProgram = exists(installer.UpdateProgram(p.Instance))
-	host.Relocates = exists(installer.RelocationPermit(p.Instance)) &&
-		slices.ContainsFunc(p.Services, func(s runner.Service) bool { return s.Misplaced != nil && s.Misplaced() != "" })
+	host.Relocates = slices.ContainsFunc(p.Services,
+		func(s runner.Service) bool { return s.Misplaced != nil && s.Misplaced() != "" })
 	if p.permissionsDue(len(host.Problems) > 0) {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()

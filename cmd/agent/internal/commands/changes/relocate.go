@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/agent/installer"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
@@ -23,7 +24,6 @@ import (
 	"ferryman/cmd/agent/internal/support/quickstart"
 	"ferryman/cmd/agent/internal/support/turn"
 	"ferryman/dbhooks/engine"
-	"ferryman/internal/host/filelock"
 	"ferryman/model"
 
 	"github.com/spf13/cobra"
@@ -70,7 +70,16 @@ If root has created /etc/ferryman/allow-relocate, Ferryman runs this command by 
 	return c
 }
 
+// run holds the host's lock from the start, or it could take another run for an interrupted one.
+// The lock also keeps a restarted agent from reporting that run's turn as abandoned.
 func (r *relocator) run() error {
+	if r.dry {
+		return r.relocate()
+	}
+	return withTurnLock(r.cmd, &r.Console, r.holder.Turn.Task == "", r.relocate)
+}
+
+func (r *relocator) relocate() error {
 	c, out := r.cmd, r.cmd.OutOrStdout()
 	path, err := filepath.Abs(r.ConfigFile)
 	if err != nil {
@@ -86,6 +95,7 @@ func (r *relocator) run() error {
 		ConfigPath: path,
 		Load:       func() (config.Config, error) { return cli.LoadConfig(path) },
 		AsUser:     r.renameAs,
+		ResumeUnit: installer.HostTaskUnit(cfg.Instance, model.OpHostRelocate),
 	}
 	m.Unhold = func(major string) error { return unholdMajor(c.Context(), m.Host, major) }
 	resumed, err := m.Resume()
@@ -117,17 +127,15 @@ func (r *relocator) run() error {
 	}
 	h := &r.holder
 	h.Turn.Force, h.Reason, h.For = r.force, "relocate", model.Duration(relocationTime)
-	return withTurnLock(c, &r.Console, h.Turn.Task == "", func() error {
-		return withAgents(c, &r.Console, h, nil, func() error { // other instances keep running
-			return runInTurn(c, &r.Console, h, model.RebootNever, func() error {
-				if !resumed { // the wait may have outlasted the plan
-					r.force = true // the turn has dealt with outages
-					if needed, err := r.plan(m); err != nil || !needed {
-						return err
-					}
+	return withAgents(c, &r.Console, h, nil, func() error { // other instances keep running
+		return runInTurn(c, &r.Console, h, model.RebootNever, func() error {
+			if !resumed { // the wait may have outlasted the plan
+				r.force = true // the turn has dealt with outages
+				if needed, err := r.plan(m); err != nil || !needed {
+					return err
 				}
-				return work()
-			})
+			}
+			return work()
 		})
 	})
 }
@@ -135,9 +143,8 @@ func (r *relocator) run() error {
 // finishInterrupted completes a relocation whose node is already out of service, and gives back the
 // turn that the interrupted run has left behind.
 func (r *relocator) finishInterrupted(work func() error) error {
-	// The lock keeps the restarted agent from reporting that turn as abandoned.
-	if lock, err := filelock.TryLockTurns(filelock.TurnsPath); err == nil {
-		defer lock.Close()
+	if r.holder.Requested != nil { // the node may need longer than the unit's start may take
+		r.holder.Requested()
 	}
 	if err := work(); err != nil {
 		return err

@@ -226,8 +226,8 @@ func (u *unattendedJoin) writeSettings(h unattended.Host) error {
 	return nil
 }
 
-// permitUpdates gives root's consent to `hosts roll`, `relocate` and the usual extensions, because
-// nobody logs in to do so. Files that the image has stay as they are.
+// permitUpdates gives root's consent to `hosts roll` and the usual extensions, because nobody logs
+// in to do so. Files that the image has stay as they are.
 func (u *unattendedJoin) permitUpdates() error {
 	create := func(path, content string, mode fs.FileMode) error {
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -237,7 +237,6 @@ func (u *unattendedJoin) permitUpdates() error {
 	}
 	i := config.InstanceOf(u.ConfigPath)
 	return errors.Join(create(installer.UpdateProgram(i), "#!/bin/sh\nexec /usr/lib/ferryman/host-update\n", 0o755),
-		create(installer.RelocationPermit(i), "", 0o644),
 		create(installer.ListOf(i), strings.Join(u.Engine.ExtensionPackages, "\n")+"\n", 0o644))
 }
 
