@@ -12,7 +12,6 @@ import (
 	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
-	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -75,7 +74,8 @@ func controlProblems(data string) (problems []string) {
 		problems = append(problems, fmt.Sprintf("the agent may not signal process %d, so it could not stop the "+
 			"server; %s", p.Pid, remedy))
 	}
-	if !fsutil.MayWrite(data) {
+	const writeOK = 2
+	if syscall.Access(data, writeOK) != nil {
 		problems = append(problems, fmt.Sprintf("the agent cannot write to %s, so it could not fence the server; %s", data, remedy))
 	}
 	if err := control.CheckVersion(data); err != nil {
