@@ -120,6 +120,8 @@ func (m *backupManager) checkBackupSource(in info.Fields) error {
 		return err
 	case !st.Initialised || in.Loading():
 		return errors.New("the server has not loaded the cluster's data yet")
+	case !in.Master() && m.dir.IsIncomplete():
+		return datadir.ErrIncomplete
 	case in.Master() && st.Fenced, !in.Master() && !in.Streaming():
 		return errors.New("the server is neither the primary nor connected to it, so its data may be outdated")
 	}

@@ -118,6 +118,9 @@ func (k *checker) switchoverBlockers(ctx context.Context, db *local.Conn, in inf
 	}
 	primary, password := k.askPrimary(ctx, db, in.Upstream())
 	blockers := []string{k.replicationBlocker(ctx, db), password}
+	if in[info.Incomplete] != "" {
+		blockers = append(blockers, datadir.ErrIncomplete.Error())
+	}
 	if in.WritableReplica() {
 		blockers = append(blockers, "replica-read-only is off, so its data may differ from the primary's")
 	}
@@ -194,6 +197,9 @@ func (k *checker) Verify(ctx context.Context, db *local.Conn, st datadir.State, 
 	})
 	if err != nil {
 		return model.Result{}, err
+	}
+	if gap && in[info.Incomplete] != "" { // a write can fall between the preflight and the fence
+		return model.Result{}, datadir.ErrIncomplete
 	}
 	if version := in.Version(); args.Version != "" && version != args.Version {
 		err = fmt.Errorf("running version %s, expected %s", version, args.Version)

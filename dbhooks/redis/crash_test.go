@@ -34,6 +34,15 @@ func (m *managed) awaitStatus(ok func(model.Instance) bool) (last model.Instance
 	return last
 }
 
+// awaitMark waits for a mark of the current offset that contains text, and returns the PID.
+func (m *managed) awaitMark(text string) (pid int) {
+	m.t.Helper()
+	return m.awaitStatus(func(in model.Instance) bool {
+		marks, _ := os.ReadFile(filepath.Join(m.cfg.Dir, "ferryman-positions"))
+		return regexp.MustCompile(fmt.Sprintf(`"position":%d,.*%s`, in.Position, text)).Match(marks)
+	}).PID
+}
+
 func isLoaded(in model.Instance) bool { return in.History != "" }
 
 // After a primary has crashed and restarted, the planner switches over to a replica that is ahead
@@ -126,23 +135,17 @@ func TestCrashedReplicaWithTheHigherOffset(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			primary, replica := newPair(t)
-			marked := func(m *managed, text string) (pid int) {
-				return m.awaitStatus(func(in model.Instance) bool {
-					marks, _ := os.ReadFile(filepath.Join(m.cfg.Dir, "ferryman-positions"))
-					return regexp.MustCompile(fmt.Sprintf(`"position":%d,.*%s`, in.Position, text)).Match(marks)
-				}).PID
-			}
 			primary.command("CONFIG SET appendfsync always repl-ping-replica-period 3600")
 			replica.command("CONFIG SET appendfsync always")
-			primaryPID := marked(primary, "")
+			primaryPID := primary.awaitMark("")
 			primary.command("PUBLISH news " + strings.Repeat("x", 4000))
 			primary.command("SET replicated value")
 			replica.await(func(model.Instance) bool { return replica.command("EXISTS replicated") == "1" })
 			if outlives {
 				primary.crash(primaryPID)
-				replica.crash(marked(replica, `"idle":true`))
+				replica.crash(replica.awaitMark(`"idle":true`))
 			} else {
-				replica.crash(marked(replica, ""))
+				replica.crash(replica.awaitMark(""))
 				primary.command("SET local value")
 				primary.crash(primaryPID)
 			}

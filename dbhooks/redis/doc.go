@@ -33,6 +33,8 @@
 //     as complete as the AOF. For that, checkpoint disables the AOF before a stop; it is enabled
 //     again afterwards. Before its promotion, such a server is made to create its replication
 //     backlog, without which its replicas could not continue.
+//   - Rejected writes. A replica that lacks a command or module skips those writes, and its offset
+//     does not show that. It is reported as damaged until it is cloned.
 //   - Lost data. An instance that started without data files is not initialised. It is cloned, and
 //     is never promoted or used as a source.
 //

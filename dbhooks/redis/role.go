@@ -89,6 +89,9 @@ func (m *roleManager) Promote(ctx context.Context, db *local.Conn, st datadir.St
 	}
 	_ = m.persistence.EnableAOF(ctx, db, in) // Status reports a failure; a primary with a full disk beats none
 	m.replication.SetDiverged("")
+	if in[info.Incomplete] != "" { // an operator has chosen these data
+		_ = m.dir.ForgetRejections() // otherwise the server is cloned after its demotion
+	}
 	if in, err = db.QueryInfo(ctx); err != nil {
 		return result, err
 	}

@@ -51,7 +51,18 @@ func (m *monitor) Status(ctx context.Context) (model.Instance, error) {
 	}
 	out := model.Instance{Initialised: st.With(m.dir.HasFiles() && !m.dir.SavedNothing()).Initialised,
 		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: m.dir.ListPreserved()}
-	return m.statusOrPostponed(ctx, st, out), nil
+	out = m.statusOrPostponed(ctx, st, out)
+	if out.Initialised && !out.Writable && m.dir.IsIncomplete() { // also while the server is down
+		describeIncomplete(&out)
+	}
+	return out, nil
+}
+
+// describeIncomplete keeps reads, backups and promotions from a replica that lacks writes.
+func describeIncomplete(out *model.Instance) {
+	why := datadir.ErrIncomplete.Error()
+	out.Damaged, out.Incompatible = why, why
+	out.Healthy, out.Reason = false, cmp.Or(out.Reason, "it has rejected replicated writes")
 }
 
 var errPostponed = errors.New("the server responds but does not run the agent's commands, as during " +
@@ -118,7 +129,9 @@ func (m *monitor) status(ctx context.Context, st datadir.State, out model.Instan
 	out.Running, out.PID, out.Version, out.Initialised = true, in.PID(), in.Version(), st.Initialised
 	out.History, out.Position, out.Unproven = in.History(), in.Position(), model.Bytes(in.Number(info.Beyond))
 	if in[info.Claimed] != "" && in["aof_enabled"] == "1" && !in.Loading() {
-		out.Marks = m.dir.AOF.LocateEnd(log)
+		const timestamps = "aof-timestamp-enabled"
+		set, _ := db.ConfigGet(ctx, timestamps).Result()
+		out.Marks = m.dir.AOF.LocateEnd(log, set[timestamps] != "no")
 	}
 	out.Fork = in.Fork()
 	out.Replicas, out.Blockers = in.Replicas()
@@ -216,6 +229,9 @@ func (m *monitor) statusReplica(ctx context.Context, db *local.Conn, st datadir.
 	if out.Refuses, err = m.persistence.Refuses(ctx, db, in); out.Refuses != "" { // still replicating, but a poor candidate
 		out.Healthy = false
 		out.Reason = cmp.Or(out.Reason, "cannot persist replicated writes: "+out.Refuses)
+	}
+	if st.Initialised && in[info.Incomplete] != "" { // a full disk has no record of it
+		describeIncomplete(out)
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package aof
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"ferryman/dbhooks/redis/internal/conf"
@@ -43,5 +44,17 @@ func TestManifestListsFilesToLoad(t *testing.T) {
 	}
 	if n := sequenceNumber(got[2]); n != 3 {
 		t.Errorf("number of %s: got %d, want 3", got[2], n)
+	}
+}
+
+func TestAnnotationsAreToldFromArguments(t *testing.T) {
+	t.Parallel()
+	const stamp, command = "#TS:1700000000\r\n", "*2\r\n$4\r\nECHO\r\n$9\r\n\r\n#TS:1\r\n\r\n"
+	for text, want := range map[string]int64{
+		command: 0, stamp + command + stamp + command: 32, stamp + command[:20]: 16, command[8:]: -1,
+	} {
+		if got, ok := countAnnotations(strings.NewReader(text)); ok != (want >= 0) || ok && got != want {
+			t.Errorf("%q: got %d, %t; want %d", text, got, ok, want)
+		}
 	}
 }

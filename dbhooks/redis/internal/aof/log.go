@@ -26,6 +26,8 @@ type Log struct {
 	mu   sync.Mutex // held while writing a mark
 	last mark
 	at   time.Time
+
+	annotations annotationCounts
 }
 
 func New(dir string) *Log {

@@ -84,7 +84,8 @@ func (l *Log) Reached(log Files) (mark, bool) {
 }
 
 // LocateEnd returns the distance of the AOF's end from each mark in its last file, newest first.
-func (l *Log) LocateEnd(log Files) (all []model.Mark) {
+// annotated reports that the server has aof-timestamp-enabled.
+func (l *Log) LocateEnd(log Files, annotated bool) (all []model.Mark) {
 	reached, ok := l.Reached(log)
 	if !ok {
 		return nil
@@ -96,8 +97,19 @@ func (l *Log) LocateEnd(log Files) (all []model.Mark) {
 		// The first write adds a SELECT to a new file, and without replicas the offset stays 0.
 		skewed := m.Size != last.Size && (m.Size == 0 || m.Position == 0)
 		if m.File == last.Name && m.History == reached.History && !m.Most && !skewed && (cutOff || m.Size <= last.Size && l.knows(m)) {
-			all = append(all, model.Mark{Position: m.Position, After: last.Size - m.Size, Idle: m.Idle,
-				Final: m.Size == last.Size && (m.Final || closed)})
+			if extra, ok := l.annotationSize(last, m.Size); ok {
+				annotated = annotated || extra > 0
+				all = append(all, model.Mark{Position: m.Position, After: last.Size - m.Size - extra, Idle: m.Idle,
+					Final: m.Size == last.Size && (m.Final || closed)})
+			}
+		}
+	}
+	// How much of a lost end were annotations is unknown. Without its marks, only the absence of
+	// a final one shows that loss.
+	if isLost := func(m model.Mark) bool { return m.After < 0 }; annotated && slices.ContainsFunc(all, isLost) {
+		all = slices.DeleteFunc(all, isLost)
+		for i := range all {
+			all[i].Final, all[i].Idle = false, false
 		}
 	}
 	return all
@@ -124,11 +136,13 @@ func (l Files) after(m mark) iter.Seq2[File, int64] {
 const selectLength = 32
 
 // ReplicatedAfter estimates how far the replication offset advanced after m. The AOF and the
-// replication stream contain the same commands, apart from a SELECT per file. The estimate is too
-// low by what only the stream contains: PING, PUBLISH and the acknowledgement requests of WAIT.
-func (l Files) ReplicatedAfter(m mark) (n int64) {
-	for f, begin := range l.after(m) {
-		n += max(0, f.Size-begin-selectLength)
+// replication stream contain the same commands, apart from a SELECT per file and annotations. The
+// estimate is too low by what only the stream contains: PING, PUBLISH and the acknowledgement
+// requests of WAIT.
+func (l *Log) ReplicatedAfter(log Files, m mark) (n int64) {
+	for f, begin := range log.after(m) {
+		extra, _ := l.annotationSize(f, begin)
+		n += max(0, f.Size-begin-extra-selectLength)
 	}
 	return n
 }

@@ -172,7 +172,7 @@ func (d *Dir) RestorePosition(in info.Fields) {
 			m, _ := d.AOF.Reached(log)
 			at = m.Place
 			if last := log[len(log)-1]; at.History != "" && (m.File != last.Name || m.Size != last.Size) {
-				in[info.Beyond] = strconv.FormatInt(max(1, log.ReplicatedAfter(m)), 10)
+				in[info.Beyond] = strconv.FormatInt(max(1, d.AOF.ReplicatedAfter(log, m)), 10)
 			}
 		}
 	} else if in.Loading() {

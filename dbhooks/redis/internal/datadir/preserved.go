@@ -39,7 +39,7 @@ func (d *Dir) MoveDataAway() (setAside string, err error) {
 	}
 	empty := st
 	empty.Initialised, empty.Primary, empty.RunID = false, false, StoppedRunID
-	if err := errors.Join(dbhooks.ReplaceMarker(d.path, st, empty), d.AOF.DeleteMarks()); err != nil {
+	if err := errors.Join(dbhooks.ReplaceMarker(d.path, st, empty), d.AOF.DeleteMarks(), d.ForgetRejections()); err != nil {
 		return "", err
 	}
 	if !d.HasFiles() {

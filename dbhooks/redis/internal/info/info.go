@@ -70,11 +70,14 @@ func (in Fields) Bytes(name string) model.Bytes { return model.Bytes(in.Number(n
 // restored from before the start. Beyond estimates how many bytes of data may lie past that offset.
 // Origin is the ID and offset that another instance had before its promotion. Link is the
 // address to which a replica connects, if that is not the one by which its source is known.
+// Incomplete is set if the server has rejected replicated writes since its last clone.
 const (
 	Claimed = "ferryman_claimed"
 	Beyond  = "ferryman_beyond"
 	Origin  = "ferryman_origin"
 	Link    = "ferryman_link"
+
+	Incomplete = "ferryman_incomplete"
 )
 
 // Untouched reports whether the server has only the data that it loaded, and those carried no

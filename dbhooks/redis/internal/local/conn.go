@@ -27,6 +27,7 @@ func (db *Conn) ReadInfo(ctx context.Context) (info.Fields, error) {
 	}
 	db.server.pid.Store(in["process_id"])
 	db.server.dir.RestorePosition(in)
+	db.server.dir.NoteRejections(in)
 	return in, nil
 }
 

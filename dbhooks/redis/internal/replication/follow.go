@@ -175,7 +175,7 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 		return model.Result{}, err
 	}
 	aside := m.preservedEarlier(st, in, args.From) // Redis may have finished that resync by itself
-	if args.Force {
+	if args.Force = args.Force || in[info.Incomplete] != ""; args.Force {
 		if err := db.Detach(ctx); err != nil {
 			return model.Result{}, err
 		}
@@ -198,6 +198,14 @@ func (m *Manager) Clone(ctx context.Context, db *local.Conn, st datadir.State, i
 		return model.Result{SetAside: aside}, err
 	}
 	m.preserved.Store(aside)
+	if args.Force {
+		if err = m.dir.ForgetRejections(); err == nil {
+			_, err = db.ReadInfo(ctx)
+		}
+		if err != nil {
+			return model.Result{SetAside: aside}, err
+		}
+	}
 	result, err := m.replicate(ctx, db, args.From, in)
 	result.SetAside = aside
 	if usable && errors.As(err, new(sourceError)) && stillHas(ctx, db, in) {

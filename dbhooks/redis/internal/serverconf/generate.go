@@ -64,6 +64,10 @@ func (m *Manager) configFile(parameters map[string]string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if m.dir.HasFiles() { // it has run with these lines, and an outage would be the greater harm
+		renames := conf.HarmfulRenames(lines)
+		changes = slices.DeleteFunc(changes, func(c conf.Change) bool { return slices.Contains(renames, c) })
+	}
 	if wrong := conf.RejectedLines(changes); len(wrong) > 0 {
 		return nil, fmt.Errorf("%w: %s", model.ErrInvalid, strings.Join(wrong, "; "))
 	}
@@ -111,7 +115,7 @@ func (m *Manager) Directives(parameters map[string]string) ([]conf.Directive, []
 	if _, ok := conf.Last(lines, "save"); !ok {
 		lines = append(lines, conf.Directive{Name: "save", Args: []string{""}})
 	}
-	return append(lines, ours...), changes, nil
+	return append(lines, ours...), append(changes, conf.HarmfulRenames(lines)...), nil
 }
 
 // homeOf returns the directory to which the paths in the host's redis.conf are relative.
