@@ -211,7 +211,8 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 			n.hooks.BeforeStep(ctx, s)
 			n.pooler.BeforeStep(ctx, s)
 		},
-		Paused: n.paused, Repository: n.repository, State: func() model.State { return n.group.State() },
+		RestartPooler: func(ctx context.Context) error { return n.pooler.Restart(ctx) },
+		Paused:        n.paused, Repository: n.repository, State: func() model.State { return n.group.State() },
 		StateChanged:  n.group.Store.Changed,
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
 		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"ferryman/agent/config"
 	"ferryman/agent/database"
 	"ferryman/agent/internal/desired"
 	"ferryman/agent/internal/fencing"
@@ -126,6 +127,9 @@ func (n *node) wire(known membership.Contacts, src source.Source, hosts reconcil
 			Group: g, Database: db, Dir: cfg.PoolerDir(), Unit: cfg.Instance.PoolerUnit(), Units: n.host.units,
 			CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged,
 			Taken: []string{cmp.Or(cfg.Node.Listen, cfg.Node.Address), cmp.Or(db.Listen, db.Address), db.HealthListen, cfg.Telemetry.Listen},
+		}
+		if cfg.Supervisor() == config.SupervisorSystemd {
+			n.pooler.Program = "/usr/bin/ferryman"
 		}
 		n.endpoints.Pooler = n.pooler
 	}

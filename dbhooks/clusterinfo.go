@@ -71,6 +71,9 @@ type ClusterInfo struct {
 	MaxUndoDowntime model.Duration `json:"maxUndoDowntime,omitempty"`
 	// Poolers reports that each member's host has a pooler, which the server must admit.
 	Poolers bool `json:"poolers,omitempty"`
+	// PoolerLookup reports that they look up passwords with a role of their own. All agents then
+	// know that role, so admitting it does not make the servers' rules differ.
+	PoolerLookup bool `json:"poolerLookup,omitempty"`
 	// WantsTLS is database.tls.managed. It is set before the CA exists, unlike TLS.
 	WantsTLS bool `json:"wantsTLS,omitempty"`
 	// TLS is set if Ferryman issues the servers' certificates.

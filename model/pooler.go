@@ -2,11 +2,21 @@ package model
 
 import (
 	"cmp"
+	"fmt"
+	"maps"
+	"slices"
 	"time"
 )
 
 // A pooler is the PgBouncer that runs on each database host. All of this file requires
 // FormatSafeDefaults. docs/decisions/0027-pooler.md has the design.
+
+// FormatTenantPooler is the first state format with session mode, the consent to a vulnerable
+// PgBouncer, the role for the lookup of passwords, and OpRestartPooler.
+const FormatTenantPooler = 8
+
+// OpRestartPooler restarts a node's pooler if it is outdated, and waits until it serves again.
+const OpRestartPooler Op = "restart-pooler"
 
 // The defaults of a PoolerPolicy.
 const (
@@ -24,6 +34,54 @@ type PoolerPolicy struct {
 	Port    int  `json:"port,omitempty"`
 	// DrainTimeout is how long open transactions may postpone planned work, which then ends them.
 	DrainTimeout Duration `json:"drainTimeout,omitempty"`
+	// Roles has the settings of single roles, by name. It requires FormatTenantPooler.
+	Roles map[string]PoolerRole `json:"roles,omitempty"`
+	// AcceptVulnerabilities may name PoolerVulnerability. It requires FormatTenantPooler.
+	AcceptVulnerabilities []string `json:"acceptVulnerabilities,omitempty"`
+}
+
+// PoolerRole has the poolers' settings for one role.
+type PoolerRole struct {
+	Mode PoolMode `json:"mode,omitempty"`
+}
+
+// PoolMode says how long a client keeps its server connection. Empty means PoolTransaction.
+type PoolMode string
+
+// The modes of a pool.
+const (
+	PoolTransaction PoolMode = "transaction"
+	PoolSession     PoolMode = "session"
+)
+
+// SessionRoles returns the sorted names of the roles with PoolSession.
+func (p PoolerPolicy) SessionRoles() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.Roles)), func(name string) bool { return p.Roles[name].Mode != PoolSession })
+}
+
+// PoolerVulnerability lets a client of PgBouncer run SQL as the role of another pool.
+const PoolerVulnerability = "CVE-2026-145683"
+
+// AcceptsVulnerability reports whether an operator has consented to PoolerVulnerability.
+func (p PoolerPolicy) AcceptsVulnerability() bool {
+	return slices.Contains(p.AcceptVulnerabilities, PoolerVulnerability)
+}
+
+// PoolerIsBefore reports whether a version of PgBouncer is older than 1.minor.patch.
+func PoolerIsBefore(version string, minor, patch int) bool {
+	var v [3]int
+	_, _ = fmt.Sscanf(version, "%d.%d.%d", &v[0], &v[1], &v[2]) // a missing number is zero
+	return slices.Compare(v[:], []int{1, minor, patch}) < 0
+}
+
+// PoolerIsVulnerable reports whether a version of PgBouncer has PoolerVulnerability, unless its
+// distributor has added the fix.
+func PoolerIsVulnerable(version string) bool { return PoolerIsBefore(version, 26, 2) }
+
+// DescribePoolerVulnerability returns the risk of a vulnerable version, and after "; " the remedy.
+func DescribePoolerVulnerability(version string) string {
+	return fmt.Sprintf("PgBouncer %s lets any client run SQL as another (%s); install 1.26.2 or later or, if your package has "+
+		"the fix or you accept the risk, set database.pooler.acceptVulnerabilities=[%[2]s]", version, PoolerVulnerability)
 }
 
 // WithDefaults returns p with defaults in place of unset values.
@@ -121,6 +179,17 @@ type PoolerStatus struct {
 	Paused  bool     `json:"paused,omitempty"`
 	Open    []string `json:"open,omitempty"`
 	Drained int64    `json:"drained,omitempty"`
+	// Resets is false for the pooler of 0.7.0, whose clients inherit each other's sessions, and
+	// which ignores all that requires FormatTenantPooler.
+	Resets bool `json:"resets,omitempty"`
+	// SessionRoles are those that have PoolSession in its configuration.
+	SessionRoles []string `json:"sessionRoles,omitempty"`
+	// SuperuserLookup reports that it looks up passwords as the agents' role. LookupError is why
+	// the role for that purpose does not work.
+	SuperuserLookup bool   `json:"superuserLookup,omitempty"`
+	LookupError     string `json:"lookupError,omitempty"`
+	// Outdated says why it needs a restart.
+	Outdated string `json:"outdated,omitempty"`
 	// Problem says why clients cannot use the pooler, with the remedy. If it is Running, some can.
 	Problem string `json:"problem,omitempty"`
 }

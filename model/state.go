@@ -142,6 +142,9 @@ type State struct {
 	DatabaseCA *DatabaseCA `json:"databaseCA,omitempty"`
 	// PoolerPause is set around a planned interruption of the primary.
 	PoolerPause *PoolerPause `json:"poolerPause,omitempty"`
+	// StrictPoolers reports that the poolers were turned on with FormatTenantPooler. Otherwise
+	// clients may rely on them, and they start even if they are not safe.
+	StrictPoolers bool `json:"strictPoolers,omitempty"`
 	// Scheduled is set by `ferryman switchover --at`.
 	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
 	// Backups is nil without a backups block. Restore is the current or latest restore.

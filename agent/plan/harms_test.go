@@ -295,6 +295,7 @@ var exempt = map[string]string{
 		rotate-cluster-key`,
 	"it prepares or follows a step that has a row": `Op: drain switch configure rewind redistribute depart host-update host-reboot
 		host-relocate TransitionKind: begin-passage begin-major topology want forget pause-poolers`,
+	"it affects no database, and its rule waits for the other poolers": `Op: restart-pooler`,
 	"it ends an outage or prevents split brain, and must not wait": `Op: promote unfence
 		TransitionKind: back-switchover end-switchover begin-failover back-failover fenced primary lease sync-replicas manage-sync
 		suspend end-suspension acknowledge-stop

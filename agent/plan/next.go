@@ -105,6 +105,7 @@ var rules = []rule{
 	{model.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
 	{model.RuleShutdown, runShutdown, bookkeeping, always},
 	{model.RuleHosts, startHostTasks, ordinary, always},
+	{model.RuleHosts, restartPoolers, ordinary, always},
 	{model.RuleUpkeep, runUpkeep, ordinary, always},
 	{model.RuleBackup, runBackups, operation.Backup, always},
 	{model.RuleResume, adaptHeldDurability, evenHeld, operation.Freeze | operation.Pause},

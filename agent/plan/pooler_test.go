@@ -30,6 +30,20 @@ func (x *sit) pausedFor(age time.Duration) *sit {
 	return x
 }
 
+func TestOutdatedPoolersRestartInTurn(t *testing.T) {
+	t.Parallel()
+	patched := func() *sit {
+		outdated := model.PoolerStatus{Running: true, Outdated: "it has been patched"}
+		return calm(3).pooled().pooler("n2", outdated).pooler("n3", outdated)
+	}
+	try(t, []row{
+		{"one at a time", patched(), "restart-pooler n2", ""},
+		{"not during another's restart", patched().open(model.OpRestartPooler, "n1", func(st *model.Step) { st.Service = "" }), "", "pooler-restart"},
+		{"not while another is down", patched().pooler("n1", model.PoolerStatus{}), "", "pooler-restart"},
+		{"not beside an older agent", patched().format(model.FormatSafeDefaults), "", ""},
+	})
+}
+
 func TestPoolersPause(t *testing.T) {
 	const second = time.Second
 	t.Parallel()

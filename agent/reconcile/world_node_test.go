@@ -22,6 +22,7 @@ type simNode struct {
 	troubled   time.Time // when a fault last affected it
 	updated    time.Time // when the current rollout began to update its database
 	leftUpdate time.Time // when a request to leave ended that update
+	poolerOf   string    // the digest of the desired state at its pooler's last restart
 	bootID     int
 	observes   time.Time // when the running agent completes its first observation
 	wakes      time.Time // when a stopped agent or host comes back; zero: never
@@ -250,6 +251,10 @@ func (w *world) effect(n *simNode, st model.Step) (res model.Result, fail string
 	if st.Args.Backup != nil {
 		res, fail = w.backupEffect(n, st)
 		return res, fail, false
+	}
+	if st.Op == model.OpRestartPooler {
+		w.restartPooler(n, st)
+		return res, "", false
 	}
 	if st.Op.IsHostTask() || st.Rule == model.RuleShutdown {
 		res, fail = w.hostEffect(n, st)

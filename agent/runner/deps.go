@@ -128,6 +128,8 @@ type Deps struct {
 	// Before, if set, is called at the start of each attempt and may use part of the attempt's
 	// time.
 	Before func(ctx context.Context, s model.Step)
+	// RestartPooler runs model.OpRestartPooler. It may be nil.
+	RestartPooler func(context.Context) error
 	// Beat, if set, is called on each iteration of a service's observation loop with the maximum
 	// time until the next one.
 	Beat func(slot string, wait time.Duration)

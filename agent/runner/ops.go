@@ -81,6 +81,11 @@ func (r *Runner) attempt(ctx context.Context, s model.Step, doubt error) (effect
 		return effect{}, r.addPackages(ctx, s.Args.Packages)
 	case model.OpUpkeep, model.OpUpkeepStop:
 		return r.upkeep(ctx, s)
+	case model.OpRestartPooler:
+		if r.deps.RestartPooler == nil {
+			return effect{}, errors.New("this node has no pooler")
+		}
+		return effect{}, r.deps.RestartPooler(ctx)
 	case model.OpExit:
 		return r.exit(s)
 	case model.OpDepart:

@@ -36,6 +36,7 @@ func TestNeedrestartDefersDatabases(t *testing.T) {
 		t.Fatal(err)
 	}
 	own := []string{"ferryman", "ferryman@orders", "ferryman-guard", "ferryman-guard@orders",
+		"ferryman-pooler", "ferryman-pooler@orders",
 		"ferryman-install@switch-0a", "ferryman-install@orders:stage-0a"}
 	foreign := []string{"ferryman-api-server", "postgresql-main", "postgresql@15-main2", "postgresql@15x1"}
 	for name, units := range map[string][]string{

@@ -45,8 +45,11 @@ func CheckApplicable(s model.State, v model.View, next model.Document) error {
 	refuse(len(engine.Roles) == 0 && !engine.External && len(db.Roles) > 0 && !maps.Equal(db.Roles, was.Roles),
 		"database.roles", "has only one kind of service")
 	refuse(engine.External && reported.Backups == nil && next.Backups != nil && old.Backups == nil, "backups", "without snapshots cannot be backed up")
-	if db.Pooler.Enabled && db.Pooler != was.Pooler {
+	if db.Pooler.Enabled && (!was.Pooler.Enabled || db.Pooler.Port != was.Pooler.Port) {
 		errs = append(errs, checkPoolerPort(s, db.Pooler.WithDefaults().Port))
+	}
+	if db.Pooler.Enabled && !was.Pooler.Enabled && s.Format != 0 && s.Format < model.FormatTenantPooler {
+		errs = append(errs, errors.New("database.pooler.enabled is not safe with an older agent in this cluster; upgrade all agents first"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
 		if value, set := was.Parameters[name]; engine.CheckParameter != nil && (!set || value != db.Parameters[name]) {

@@ -45,6 +45,7 @@ func acceptDocument(tx *txn.Tx, n model.Accepted) error {
 		tx.State.DurabilityUnset = d.Database.Durability == "" &&
 			(tx.State.DurabilityUnset || withoutUndeployed(tx.State, d).Database.Durability != "")
 	}
+	acceptPooler(tx, d.Database.Pooler)
 	tx.State.Accepted, tx.State.Refused = &n, nil
 	if err := cmp.Or(acceptStandby(tx, old), backups.Accept(tx, old), acceptHosts(tx, old)); err != nil {
 		return err
@@ -238,7 +239,9 @@ func checkSupported(tx *txn.Tx, d model.Document) error {
 		{"standby.sourceCA", d.Standby != nil && d.Standby.SourceCA != "", model.FormatDatabaseCA},
 		{"dns", d.DNS != model.DNSPolicy{}, model.FormatDNS},
 		{"provisioning", !reflect.ValueOf(d.Provisioning).IsZero(), model.FormatProvisioning},
-		{"database.pooler", d.Database.Pooler != model.PoolerPolicy{}, model.FormatSafeDefaults},
+		{"database.pooler", !reflect.ValueOf(d.Database.Pooler).IsZero(), model.FormatSafeDefaults},
+		{"database.pooler.roles", len(d.Database.Pooler.Roles) > 0, model.FormatTenantPooler},
+		{"database.pooler.acceptVulnerabilities", len(d.Database.Pooler.AcceptVulnerabilities) > 0, model.FormatTenantPooler},
 		{"stopped", d.Stopped, model.FormatHosts},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
 		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},

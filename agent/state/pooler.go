@@ -5,6 +5,13 @@ import (
 	"ferryman/model"
 )
 
+// acceptPooler records that a desired state, which is about to be accepted, turns the poolers on.
+func acceptPooler(tx *txn.Tx, next model.PoolerPolicy) {
+	if tx.State.Format >= model.FormatTenantPooler {
+		tx.State.StrictPoolers = next.Enabled && (tx.State.StrictPoolers || !tx.State.PoolerPolicy().Enabled)
+	}
+}
+
 // changePoolerPause begins or ends an attempt to pause the poolers.
 func changePoolerPause(tx *txn.Tx, t model.Transition) error {
 	if tx.State.Format < model.FormatSafeDefaults {

@@ -68,7 +68,8 @@ func checkAllowed(tx *txn.Tx, m model.Member, st model.Step) error {
 	is := func(ops ...model.Op) bool { return slices.Contains(ops, st.Op) }
 	primary, standby, onPrimary := tx.State.Primary, tx.State.Standby, st.Node == tx.State.Primary.Node
 	switch {
-	case (st.Op.IsHostTask() || is(model.OpCheckShutdown)) && tx.State.Format < model.FormatHosts:
+	case (st.Op.IsHostTask() || is(model.OpCheckShutdown)) && tx.State.Format < model.FormatHosts,
+		is(model.OpRestartPooler) && tx.State.Format < model.FormatTenantPooler:
 		return txn.Refuse("an older agent in this cluster does not support this operation")
 	case is(model.OpShutdown) && !tx.State.Shutdown.KeepsStopped():
 		return txn.Refuse("the cluster is not being stopped")

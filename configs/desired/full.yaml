@@ -78,6 +78,15 @@ database:
     #port: 6432
     # How long open transactions may postpone a switchover, restart or upgrade, which then ends them.
     #drainTimeout: 1m
+    # Settings for single roles, by name.
+    #roles:
+      #reports:
+        # In session mode, a client keeps its server connection and its session, and planned work
+        # disconnects it. Defaults to transaction.
+        #mode: session
+    # The vulnerabilities of PgBouncer that your package has fixed, or whose risk you accept. A version
+    # before 1.26.2 needs CVE-2026-145683 here.
+    #acceptVulnerabilities: [CVE-2026-145683]
   # Services by role, for engines that have several kinds of service.
   #roles:
     #data:

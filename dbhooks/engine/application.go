@@ -10,8 +10,9 @@ type Applications interface {
 	// CheckApplication reports whether the role exists, or why it would be of no use.
 	CheckApplication(ctx context.Context, primary, name string, reset bool) (exists bool, err error)
 	// CreateApplication creates a role and its database, unless they exist. It reports whether it
-	// has set the password, which it does for an existing role only if reset is true.
-	CreateApplication(ctx context.Context, primary, name, password string, reset bool) (bool, error)
+	// has set the password, which it does for an existing role only if reset is true. The role
+	// gets those of settings for which it has no value.
+	CreateApplication(ctx context.Context, primary, name, password string, reset bool, settings map[string]string) (bool, error)
 	// CheckReader and CreateReader are their counterparts for a role that may only read an existing
 	// database.
 	CheckReader(ctx context.Context, primary, name, database string, reset bool) (exists bool, err error)

@@ -3,7 +3,6 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +12,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/pgbouncer"
+	"ferryman/internal/scram"
 	"ferryman/model"
 )
 
@@ -86,20 +87,22 @@ type application struct {
 	Role       bool
 	Privileged bool
 	CanLogIn   bool
-	Expired    bool   // its password
-	Owner      string // of the database
-	Reads      string // the database of which it is a reader
+	Expired    bool     // its password
+	Owner      string   // of the database
+	Reads      string   // the database of which it is a reader
+	Settings   []string // the role's, as NAME=VALUE
 }
 
 func findRole(ctx context.Context, c *session.Client, name string) (found application, err error) {
 	// pg_hba.conf has keywords, and PostgreSQL has names of its own.
 	reserved := []string{"all", "replication", "sameuser", "samerole", "samegroup", "public", "none", "template0", "template1"}
-	if slices.Contains(reserved, name) || strings.HasPrefix(name, "pg_") {
+	if slices.Contains(reserved, name) || strings.HasPrefix(name, "pg_") || name == pgbouncer.LookupRole {
 		return found, fmt.Errorf("%w: the name %s is reserved; choose another", model.ErrRefused, name)
 	}
 	err = c.Query(ctx, `select json_build_object('role', r.oid is not null, 'privileged', rolsuper or rolreplication,
 		'canLogIn', rolcanlogin and rolpassword like 'SCRAM-%', 'expired', rolvaliduntil < now(),
 		'reads', substring(shobj_description(r.oid, 'pg_authid'), '^`+readerComment+`(.*)'),
+		'settings', (select setconfig from pg_db_role_setting where setrole = r.oid and setdatabase = 0),
 		'owner', pg_get_userbyid(datdba)) from (select `+session.Literal(name)+`::name n) wanted
 		left join pg_authid r on rolname = n left join pg_database on datname = n`, &found)
 	if err == nil && found.Privileged {
@@ -148,8 +151,10 @@ func (e *Engine) CheckApplication(ctx context.Context, primary, name string, res
 
 // CreateApplication implements engine.Applications. It sends only the password's verifier, because
 // the server may log the statement.
-func (e *Engine) CreateApplication(ctx context.Context, primary, name, password string, reset bool) (set bool, err error) {
-	verifier, err := scramVerifier(password, []byte(rand.Text()), scramIterations)
+func (e *Engine) CreateApplication(
+	ctx context.Context, primary, name, password string, reset bool, settings map[string]string,
+) (set bool, err error) {
+	verifier, err := scram.New(password)
 	if err != nil {
 		return false, err
 	}
@@ -158,6 +163,11 @@ func (e *Engine) CreateApplication(ctx context.Context, primary, name, password 
 		role := session.Identifier(name)
 		if set = !found.Role || reset; err == nil && set {
 			err = c.Query(ctx, found.loginStatement(name, verifier), nil)
+		}
+		for key, value := range settings {
+			if err == nil && !slices.ContainsFunc(found.Settings, func(s string) bool { return strings.HasPrefix(s, key+"=") }) {
+				err = c.Query(ctx, "alter role "+role+" set "+session.Identifier(key)+" = "+session.Literal(value), nil)
+			}
 		}
 		if err == nil && found.Owner == "" {
 			err = c.Query(ctx, "create database "+role+" owner "+role, nil)

@@ -3,10 +3,6 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"crypto/hmac"
-	"crypto/pbkdf2"
-	"crypto/rand"
-	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -26,6 +22,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/scram"
 )
 
 // packagedServer is a database cluster that a distribution's package has prepared.
@@ -277,7 +274,7 @@ func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a eng
 		return fmt.Errorf("the role %s exists, but has another password than the agents, or not one for SCRAM, so no "+
 			"replica could log in; put its password in database.password_file, or set that file's with \\password", a.Username)
 	}
-	verifier, err := scramVerifier(a.Password, []byte(rand.Text()), scramIterations)
+	verifier, err := scram.New(a.Password)
 	if err != nil {
 		return err
 	}
@@ -285,9 +282,6 @@ func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a eng
 		session.Literal(a.Username), session.Literal(verifier)))
 	return err
 }
-
-// scramIterations is PostgreSQL's default.
-const scramIterations = 4096
 
 var scramParameters = regexp.MustCompile(`^SCRAM-SHA-256\$(\d{1,7}):([^$]+)\$`)
 
@@ -299,20 +293,8 @@ func verifies(stored, password string) bool {
 	}
 	iterations, _ := strconv.Atoi(m[1])
 	salt, _ := base64.StdEncoding.DecodeString(m[2]) // another salt gives another verifier
-	verifier, err := scramVerifier(password, salt, iterations)
+	verifier, err := scram.Verifier(password, salt, iterations)
 	return err == nil && verifier == stored
-}
-
-// scramVerifier returns what PostgreSQL stores for an ASCII password (RFC 5803).
-func scramVerifier(password string, salt []byte, iterations int) (string, error) {
-	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	key := func(name string) []byte {
-		mac := hmac.New(sha256.New, salted)
-		mac.Write([]byte(name))
-		return mac.Sum(nil)
-	}
-	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), err
 }
 
 func usualPackages(rpm bool) (server string, tools []string) {

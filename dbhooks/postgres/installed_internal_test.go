@@ -10,12 +10,13 @@ import (
 
 	"ferryman/dbhooks/engine"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/internal/scram"
 )
 
 func TestAdoptionRespectsAnExistingRole(t *testing.T) {
 	t.Parallel()
 	verifier := func(password string) string {
-		v, err := scramVerifier(password, []byte("salt"), 100)
+		v, err := scram.Verifier(password, []byte("salt"), 100)
 		if err != nil {
 			t.Fatal(err)
 		}

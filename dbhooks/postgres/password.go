@@ -2,9 +2,9 @@ package postgres
 
 import (
 	"context"
-	"crypto/rand"
 
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/scram"
 )
 
 // ActivatePassword gives the agents' role the configured password, if the local primary still has
@@ -16,7 +16,7 @@ func (e *Engine) ActivatePassword(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	verifier, err := scramVerifier(password, []byte(rand.Text()), scramIterations)
+	verifier, err := scram.New(password)
 	if err != nil || c.LoggedInWith(password) {
 		return err
 	}

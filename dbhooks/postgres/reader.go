@@ -3,10 +3,10 @@ package postgres
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/scram"
 	"ferryman/model"
 )
 
@@ -66,7 +66,7 @@ func (e *Engine) CheckReader(ctx context.Context, primary, name, database string
 // CreateReader implements engine.Applications. It uses one transaction, so that a role is never
 // left without its comment.
 func (e *Engine) CreateReader(ctx context.Context, primary, name, database, password string, reset bool) (set bool, err error) {
-	verifier, err := scramVerifier(password, []byte(rand.Text()), scramIterations)
+	verifier, err := scram.New(password)
 	if err != nil {
 		return false, err
 	}

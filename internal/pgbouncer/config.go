@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,9 +25,19 @@ type Directive struct {
 	Members []string `json:"members"`
 	// Rules are the lines of database.access.
 	Rules string `json:"rules"`
-	// Role and Password are those of the agents, with which PgBouncer looks up its clients' roles.
+	// Role and Password are those of the agents.
 	Role     string `json:"role"`
 	Password string `json:"password"`
+	// AdmitsLookup reports that all servers admit LookupRole. Until then, PgBouncer looks up its
+	// clients' roles as Role. With LookupFallback, it also does so while the server has refused
+	// LookupRole from the start. InstallsLookup allows the pooler to create that role.
+	AdmitsLookup   bool `json:"admitsLookup,omitempty"`
+	LookupFallback bool `json:"lookupFallback,omitempty"`
+	InstallsLookup bool `json:"installsLookup,omitempty"`
+	// SessionRoles are the roles whose clients keep their server connection.
+	SessionRoles []string `json:"sessionRoles,omitempty"`
+	// NeedsFix forbids the start of a PgBouncer that has model.PoolerVulnerability.
+	NeedsFix bool `json:"needsFix,omitempty"`
 	// CertificateFile has the server's certificate and key. CAs are the trusted ones, as PEM.
 	CertificateFile string `json:"certificateFile"`
 	CAs             string `json:"cas"`
@@ -48,28 +59,12 @@ type Directive struct {
 // ConfigName is the name of PgBouncer's configuration file.
 const ConfigName = "pgbouncer.ini"
 
-// lookupConnections is how many server connections a pooler uses to look up roles.
-const lookupConnections = 2
-
-// authQuery makes the checks of a login that the server cannot make, because a client may get a
-// server connection that exists already. A superuser runs it in the client's database, whose owner
-// can set search_path, so every name is qualified. It never returns a null password, for which
-// PgBouncer would accept "md5".
-const authQuery = `SELECT rolname, rolpassword
-	FROM pg_catalog.pg_authid r, pg_catalog.pg_database d
-	WHERE rolname OPERATOR(pg_catalog.=) $1 AND datname OPERATOR(pg_catalog.=) pg_catalog.current_database()
-	AND rolpassword IS NOT NULL AND (rolvaliduntil IS NULL OR rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now())
-	AND rolcanlogin AND NOT rolsuper AND rolconnlimit OPERATOR(pg_catalog.<>) 0
-	AND datallowconn AND datconnlimit OPERATOR(pg_catalog.<>) 0
-	AND pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT')`
-
 const configTemplate = `; The certificate's digest is %[1]x.
 [databases]
-* = host=%[2]s port=%[3]s
-
+%[2]s
 [users]
 %[4]s = %[5]s
-
+%[15]s
 [pgbouncer]
 listen_addr = %[6]s
 listen_port = %[7]d
@@ -77,6 +72,8 @@ listen_backlog = 1024
 unix_socket_dir = %[8]s
 unix_socket_mode = 0700
 pool_mode = transaction
+server_reset_query = %[3]s
+server_reset_query_always = 1
 default_pool_size = %[9]d
 max_db_connections = %[13]d
 max_client_conn = 10000
@@ -86,7 +83,6 @@ ignore_startup_parameters = extra_float_digits
 auth_type = hba
 auth_hba_file = %[8]s/pg_hba.conf
 auth_file = %[8]s/users.txt
-auth_user = %[4]s
 auth_query = %[10]s
 
 client_tls_sslmode = prefer
@@ -113,12 +109,68 @@ log_disconnections = 0
 log_stats = 0
 `
 
-// configKey matches the names that PgBouncer accepts in its section [users].
-var configKey = regexp.MustCompile(`^[\w.-]+$`)
+// isConfigKey reports whether name can be a key in the sections [databases] and [users].
+var isConfigKey = regexp.MustCompile(`^[\w.-]{1,63}$`).MatchString
 
-// files returns the configuration files for dir, by name. version may be unknown.
-func (d Directive) files(dir, version string, l limits, members []netip.Addr) (map[string]string, error) {
-	if !configKey.MatchString(d.Role) {
+// CheckRole returns why a role cannot have settings of its own in the pooler, or nil.
+func CheckRole(name string) error {
+	if !isConfigKey(name) || name == LookupRole || name == "pgbouncer" {
+		return fmt.Errorf("PgBouncer cannot have settings for a role named %q; use one with a name of letters, digits and _.-", name)
+	}
+	return nil
+}
+
+func oneLine(sql string) string { return strings.Join(strings.Fields(sql), " ") }
+
+// findings are the inputs of the configuration that do not come from the agent.
+type findings struct {
+	version string // of PgBouncer; it may be unknown
+	limits
+	members []netip.Addr
+	// lookupPassword is that of LookupRole, or empty for the agents' role.
+	lookupPassword string
+	databases      []string
+	// roles are those that have had session mode. A reload resets no role that it omits.
+	roles []string
+}
+
+// databaseLines returns the section [databases]. Each line names the role for the lookup, because a
+// reload does not apply a change of the global setting to a database that is in use.
+func (f findings) databaseLines(server, role string) string {
+	var b strings.Builder
+	if server += " auth_user=" + role; role == LookupRole {
+		server += " auth_dbname=" + LookupRole
+	}
+	fmt.Fprintf(&b, "* = %s\n", server)
+	for _, name := range f.databases {
+		fmt.Fprintf(&b, "%s = %s", name, server)
+		if role == LookupRole {
+			fmt.Fprintf(&b, " auth_query='%s'", lookupQuery(name))
+		}
+		b.WriteByte('\n')
+	}
+	return b.String()
+}
+
+// roleLines returns the clients' lines of the section [users]. Sessions may last for ever, so they
+// leave a quarter of the pooler's connections to the other roles.
+func (d Directive) roleLines(f findings) string {
+	var b strings.Builder
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.roles, d.SessionRoles)))) {
+		switch {
+		case name == d.Role:
+		case slices.Contains(d.SessionRoles, name):
+			fmt.Fprintf(&b, "%s = pool_mode=session max_user_connections=%d\n", name, max(1, f.share*3/4/len(d.SessionRoles)))
+		default:
+			fmt.Fprintf(&b, "%s = pool_mode=transaction\n", name)
+		}
+	}
+	return b.String()
+}
+
+// files returns the configuration files for dir, by name.
+func (d Directive) files(dir string, f findings) (map[string]string, error) {
+	if !isConfigKey(d.Role) {
 		return nil, fmt.Errorf("PgBouncer cannot limit the role %q; set database.username to a name of letters, digits and _.-", d.Role)
 	}
 	certificate, err := os.ReadFile(d.CertificateFile)
@@ -129,7 +181,7 @@ func (d Directive) files(dir, version string, l limits, members []netip.Addr) (m
 	if err != nil {
 		return nil, err
 	}
-	rules, err := clientRules(d.Rules, d.Role, own, members)
+	rules, err := clientRules(d.Rules, d.Role, own, f.members)
 	if err != nil {
 		return nil, err
 	}
@@ -137,15 +189,19 @@ func (d Directive) files(dir, version string, l limits, members []netip.Addr) (m
 	if err != nil {
 		return nil, err
 	}
+	role, password, authQuery := LookupRole, f.lookupPassword, lookupQuery("")
+	if password == "" {
+		role, password, authQuery = d.Role, d.Password, oneLine(superuserQuery)
+	}
 	lookup := fmt.Sprint("max_user_connections=", lookupConnections)
-	if version != "" && !isOldest(version) { // no command ends a login whose lookup hangs on a dead host
+	if f.version != "" && !isOldest(f.version) { // no command ends a login whose lookup hangs on a dead host
 		lookup += " query_timeout=5"
 	}
-	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), host, port, d.Role, lookup,
-		d.listenAddresses(own), d.Port, filepath.Clean(dir), l.pool, strings.Join(strings.Fields(authQuery), " "),
-		d.CertificateFile, int(d.MaxWait.Std().Seconds()), l.database, l.idle.Seconds())
+	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), f.databaseLines("host="+host+" port="+port, role),
+		resetQuery(f.version), role, lookup, d.listenAddresses(own), d.Port, filepath.Clean(dir), f.pool, authQuery,
+		d.CertificateFile, int(d.MaxWait.Std().Seconds()), f.share+lookupConnections, f.idle.Seconds(), d.roleLines(f))
 	return map[string]string{
-		ConfigName: config, "pg_hba.conf": rules, "ca.pem": d.CAs, "users.txt": quote(d.Role) + " " + quote(d.Password) + "\n",
+		ConfigName: config, "pg_hba.conf": rules, "ca.pem": d.CAs, "users.txt": quote(role) + " " + quote(password) + "\n",
 	}, nil
 }
 
@@ -153,13 +209,19 @@ func (d Directive) files(dir, version string, l limits, members []netip.Addr) (m
 // Ferryman. Its pools keep the size that they have in the running pooler's directory.
 func (d Directive) StandaloneFiles(ctx context.Context, running, dir string) (map[string]string, error) {
 	config, _ := os.ReadFile(filepath.Join(running, ConfigName)) // missing if PgBouncer has never started
-	l := divide(usualConnections, len(d.Members), 1)
-	for key, value := range map[string]*int{"default_pool_size": &l.pool, "max_db_connections": &l.database} {
+	f := findings{limits: divide(usualConnections, len(d.Members), 1), members: d.resolveMembers(ctx)}
+	perDatabase := f.share + lookupConnections
+	for key, value := range map[string]*int{"default_pool_size": &f.pool, "max_db_connections": &perDatabase} {
 		if _, rest, found := strings.Cut(string(config), key+" = "); found {
 			_, _ = fmt.Sscan(rest, value) // files has written it
 		}
 	}
-	return d.files(dir, "", l, d.resolveMembers(ctx))
+	if f.share = perDatabase - lookupConnections; strings.Contains(string(config), "auth_dbname="+LookupRole) {
+		f.lookupPassword = d.lookupPassword()
+		databases, _ := d.tryLookup(ctx, f.lookupPassword) // the others get the general lookup
+		f.databases = slices.DeleteFunc(databases, func(name string) bool { return !isListable(name) })
+	}
+	return d.files(dir, f)
 }
 
 // listenAddresses returns listen_addr. In place of a wildcard it lists all but the loopback
@@ -189,9 +251,9 @@ func ownAddresses() (own []netip.Prefix, err error) {
 
 // limits keep a pooler within its share of the server's connections.
 type limits struct {
-	pool     int           // connections of one role to one database
-	database int           // of all roles; at this limit, PgBouncer closes an idle one for another role
-	idle     time.Duration // how long an unused connection stays open
+	pool  int           // connections of one role to one database
+	share int           // of all roles; beyond it, PgBouncer closes an idle one for another role
+	idle  time.Duration // how long an unused connection stays open
 }
 
 // divide returns the limits of a pooler, given the connections that the server has for ordinary
@@ -199,7 +261,7 @@ type limits struct {
 // databases, so a pooler with more pools than connections keeps none idle.
 func divide(connections, poolers, pools int) limits {
 	share := max(1, connections*4/5/max(poolers, 1)-lookupConnections)
-	l := limits{pool: max(1, share/max(pools, 1)), database: share + lookupConnections, idle: time.Minute}
+	l := limits{pool: max(1, share/max(pools, 1)), share: share, idle: time.Minute}
 	if pools > share {
 		l.idle = time.Second / 10
 	}

@@ -27,7 +27,9 @@ const (
 	trustTime = 3 * time.Second
 	// surveyInterval is how often the pools are fitted to the server's max_connections.
 	surveyInterval = 30 * time.Second
-	consoleTimeout = 2 * time.Second
+	// compareInterval is how often PgBouncer's program is compared with the installed one.
+	compareInterval = 5 * time.Second
+	consoleTimeout  = 2 * time.Second
 	// hungAfter is how long PgBouncer may leave its console unanswered before it is killed.
 	hungAfter = 15 * time.Second
 	// loginTime is how long one call waits for the logins to the server.
@@ -56,6 +58,9 @@ type keeper struct {
 	checked   string   // the rules that lockout is about
 	lockout   error
 	moved     bool // transactions may remain on a former primary
+	lookup    lookup
+	// databases and roles are as in findings. unlisted are in use, and not yet among databases.
+	databases, roles, unlisted []string
 
 	process  *process
 	narrowed bool // its pools do not grow
@@ -63,6 +68,9 @@ type keeper struct {
 	loaded   map[string]string // the files that PgBouncer has read
 	size     int               // the size of a pool in those files
 	problem  string
+
+	successor string // see process.successor
+	compared  time.Time
 }
 
 // follow applies d, or the latest directive again if d is nil.
@@ -90,6 +98,7 @@ func (k *keeper) follow(ctx context.Context, d *Directive) model.PoolerStatus {
 	} else if k.lockout != nil {
 		status.Problem = "database.access: " + k.lockout.Error()
 	}
+	k.describe(*k.directive, &status)
 	k.running.Store(status.Running)
 	status.Stopping = k.stopping.Load()
 	if status.Problem != k.problem {
@@ -97,6 +106,40 @@ func (k *keeper) follow(ctx context.Context, d *Directive) model.PoolerStatus {
 	}
 	k.problem = status.Problem
 	return status
+}
+
+// describe adds the state of the lookup and of the program to status.
+func (k *keeper) describe(d Directive, status *model.PoolerStatus) {
+	status.Resets, status.SuperuserLookup = true, k.process != nil && k.lookup.fallback
+	if status.Running {
+		status.SessionRoles = d.SessionRoles
+	}
+	// The server refuses a rotated password until the primary has changed the agents'.
+	if l := k.lookup; d.needsLookup() && l.refusal != nil && (l.password == "" || l.password == d.lookupPassword()) {
+		status.LookupError = model.Brief(l.refusal.Error())
+		if !l.fallback {
+			status.Problem = cmp.Or(status.Problem, "role "+LookupRole+" cannot look up passwords: "+status.LookupError)
+		}
+	}
+	if k.process != nil && k.successor != "" && !(d.NeedsFix && model.PoolerIsVulnerable(k.successor)) {
+		status.Outdated = "PgBouncer's program has been replaced with version " + k.successor
+	}
+}
+
+// compareProgram notices that PgBouncer has been patched.
+func (k *keeper) compareProgram(ctx context.Context) {
+	k.mu.Lock()
+	p, due := k.process, time.Since(k.compared) >= compareInterval
+	k.mu.Unlock()
+	if p == nil || !due {
+		return
+	}
+	successor := p.successor(ctx)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.compared = time.Now(); k.process == p {
+		k.successor = successor
+	}
 }
 
 func (k *keeper) accept(d Directive) {
@@ -145,7 +188,13 @@ func (k *keeper) survey(ctx context.Context) {
 // reconcile loads the configuration before it resumes, so that no client reaches an old primary.
 // If that fails, it still resumes: an error serves clients better than an endless wait.
 func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.PoolerStatus, err error) {
+	if len(k.unlisted) > 0 && k.process != nil && d.Pause == 0 && d.Target == k.loaded[targetName] {
+		if ended, _ := k.awaitLogins(ctx); ended { // SHOW STATE reports an error of the console
+			k.listDatabases(k.unlisted)
+		}
+	}
 	former := k.loaded[targetName]
+	k.unlisted = nil
 	failed := k.load(ctx, d)
 	if k.process == nil {
 		return status, failed
@@ -213,12 +262,19 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 	if p := k.process; p != nil && (p.hasExited() || p.port != d.Port || p.listen != d.Listen) {
 		k.stop()
 	}
-	version := ""
+	k.lookup.fallback = !d.AdmitsLookup || k.lookup.fallback && d.needsLookup()
+	k.roles = slices.Compact(slices.Sorted(slices.Values(slices.Concat(k.roles, d.SessionRoles))))
+	f := findings{limits: divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools),
+		members: k.members, databases: k.databases, roles: k.roles}
 	if k.process != nil {
-		version = k.process.version
+		f.version = k.process.version
+	} else if d.needsLookup() && k.lookup.tried.IsZero() {
+		return errors.New("it is trying the lookup of passwords before it starts PgBouncer")
 	}
-	limit := divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools)
-	files, err := d.files(k.dir, version, limit, k.members)
+	if !k.lookup.fallback {
+		f.lookupPassword = cmp.Or(k.lookup.password, d.lookupPassword())
+	}
+	files, err := d.files(k.dir, f)
 	if err != nil {
 		return err
 	}
@@ -242,7 +298,7 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 		_, err = k.process.run(ctx, k.dir, "RELOAD")
 	}
 	if err == nil {
-		k.loaded, k.size = files, limit.pool
+		k.loaded, k.size = files, f.pool
 	}
 	return err
 }
@@ -253,9 +309,23 @@ const usualConnections = 97
 func (k *keeper) stop() {
 	k.running.Store(false)
 	if k.process != nil {
+		k.releaseSessions()
 		k.process.stop()
 	}
-	k.process, k.loaded = nil, nil
+	k.process, k.loaded, k.successor = nil, nil, ""
+}
+
+// releaseSessions makes PgBouncer close each client in session mode between two transactions. Its
+// shutdown would wait for them.
+func (k *keeper) releaseSessions() {
+	if len(k.roles) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), consoleTimeout)
+	defer cancel()
+	if _, err := k.process.run(ctx, k.dir, "SET server_fast_close = 1"); err == nil {
+		_, _ = k.process.run(ctx, k.dir, "RECONNECT") // otherwise stopTimeout ends them
+	}
 }
 
 // dropTransactions disconnects the clients that are in a transaction on a former primary. Its host
@@ -285,7 +355,8 @@ func (k *keeper) dropTransactions(ctx context.Context) error {
 	return err
 }
 
-// count adds the clients to status, and the open transactions if it is paused.
+// count adds the clients to status, and the open transactions if it is paused. A pause does not
+// wait for clients in session mode, which the server disconnects when it stops.
 func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerStatus) error {
 	pools, err := k.process.run(ctx, k.dir, "SHOW POOLS")
 	if err != nil {
@@ -299,9 +370,18 @@ func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerSta
 		status.Clients += p.number("cl_active", "cl_waiting")
 		status.Waiting += p.number("cl_waiting")
 		status.LongestWait = max(status.LongestWait, model.Duration(time.Duration(p.number("maxwait"))*time.Second))
-		busy += p.number("sv_active", "sv_tested", "sv_being_canceled")
-		if p["user"] != d.Role && p.number("cl_waiting", "sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login") > 0 {
+		if p["pool_mode"] != "session" {
+			busy += p.number("sv_active", "sv_tested", "sv_being_canceled")
+		}
+		if p["user"] == d.Role || p["user"] == LookupRole {
+			continue
+		}
+		connected := p.number("sv_active", "sv_idle", "sv_used", "sv_tested")
+		if connected+p.number("cl_waiting", "sv_login") > 0 {
 			used++
+		}
+		if _, listed := slices.BinarySearch(k.databases, p["database"]); !listed && connected > 0 && isListable(p["database"]) {
+			k.unlisted = append(k.unlisted, p["database"])
 		}
 	}
 	if !status.Paused { // a pause closes all server connections, which must not make the pools grow
@@ -313,7 +393,7 @@ func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerSta
 	}
 	clients, err := k.process.run(ctx, k.dir, "SHOW CLIENTS")
 	for _, c := range clients {
-		if c["link"] != "" && len(status.Open) < maxOpen {
+		if c["link"] != "" && !slices.Contains(d.SessionRoles, c["user"]) && len(status.Open) < maxOpen {
 			status.Open = append(status.Open, fmt.Sprintf("role %s in database %s from %s (application %s)",
 				c["user"], c["database"], net.JoinHostPort(c["addr"], c["port"]), strconv.Quote(c["application_name"])))
 		}

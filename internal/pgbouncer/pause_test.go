@@ -60,8 +60,8 @@ func slowServer(ctx context.Context, conn net.Conn, config *tls.Config) {
 	}
 }
 
-// startSlowServer returns a directive for its pooler.
-func startSlowServer(t *testing.T, tasks *sync.WaitGroup) Directive {
+// newDirective returns a directive for a pooler on a free port, without its server.
+func newDirective(t *testing.T) (Directive, tls.Certificate) {
 	example := httptest.NewTLSServer(nil) // for its certificate and a free port
 	example.Close()
 	pair := example.TLS.Certificates[0]
@@ -71,6 +71,14 @@ func startSlowServer(t *testing.T, tasks *sync.WaitGroup) Directive {
 	if err := os.WriteFile(file, append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), certificate...), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	return Directive{Listen: "127.0.0.1", Port: example.Listener.Addr().(*net.TCPAddr).Port,
+		Rules: "host all all all md5", Role: "ferryman", CertificateFile: file, CAs: string(certificate),
+		MaxWait: model.Duration(time.Minute), PauseFor: model.Duration(time.Minute), Current: true}, pair
+}
+
+// startSlowServer returns a directive for its pooler.
+func startSlowServer(t *testing.T, tasks *sync.WaitGroup) Directive {
+	d, pair := newDirective(t)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -81,10 +89,8 @@ func startSlowServer(t *testing.T, tasks *sync.WaitGroup) Directive {
 			tasks.Go(func() { slowServer(t.Context(), conn, &tls.Config{Certificates: []tls.Certificate{pair}}) })
 		}
 	})
-	address := listener.Addr().String()
-	return Directive{Listen: "127.0.0.1", Port: example.Listener.Addr().(*net.TCPAddr).Port, Members: []string{address}, Target: address,
-		Rules: "host all all all md5", Role: "ferryman", CertificateFile: file, CAs: string(certificate),
-		MaxWait: model.Duration(time.Minute), PauseFor: model.Duration(time.Minute), Current: true}
+	d.Target, d.Members = listener.Addr().String(), []string{listener.Addr().String()}
+	return d
 }
 
 func TestPauseInterruptsNoLogin(t *testing.T) {

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -25,7 +24,7 @@ import (
 // stopTimeout is how long transactions may take to end when the pooler stops.
 const stopTimeout = 20 * time.Second
 
-var versionLine = regexp.MustCompile(`PgBouncer ((\d+)\.(\d+)\S*)`)
+var versionLine = regexp.MustCompile(`PgBouncer (\d+\.\d+\S*)`)
 
 // Find returns the path and version of a PgBouncer that is new enough.
 func Find(ctx context.Context) (path, version string, err error) {
@@ -40,7 +39,7 @@ func Find(ctx context.Context) (path, version string, err error) {
 	if m == nil {
 		return "", "", fmt.Errorf("%s does not print its version (%v: %s); %s", path, err, model.Brief(string(out)), remedy)
 	}
-	if minor, _ := strconv.Atoi(m[3]); m[2] == "1" && minor < 23 {
+	if model.PoolerIsBefore(m[1], 23, 0) {
 		return "", m[1], fmt.Errorf("%s is PgBouncer %s, which cannot pool prepared statements and stop gracefully; %s", path, m[1], remedy)
 	}
 	return path, m[1], nil
@@ -53,6 +52,7 @@ func isOldest(version string) bool { return strings.HasPrefix(version, "1.23.") 
 type process struct {
 	cmd     *child.Cmd
 	version string
+	program os.FileInfo // as of the start
 	// port and listen are the settings that only a restart changes.
 	port   int
 	listen string
@@ -67,7 +67,14 @@ func start(ctx context.Context, dir string, d Directive) (*process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &process{version: version, port: d.Port, listen: d.Listen, exited: make(chan struct{})}
+	if d.NeedsFix && model.PoolerIsVulnerable(version) {
+		return nil, errors.New(model.DescribePoolerVulnerability(version))
+	}
+	program, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	p := &process{version: version, program: program, port: d.Port, listen: d.Listen, exited: make(chan struct{})}
 	p.cmd = child.Command(context.WithoutCancel(ctx), child.Options{OnParentDeath: syscall.SIGKILL}, path, filepath.Join(dir, ConfigName))
 	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { // systemd listens only to this process
 		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_")
@@ -81,6 +88,16 @@ func start(ctx context.Context, dir string, d Directive) (*process, error) {
 		_ = p.cmd.Wait() // its output has the cause
 	}()
 	return p, nil
+}
+
+// successor returns the version of a usable program that has replaced p's, or "".
+func (p *process) successor(ctx context.Context) string {
+	if now, err := os.Stat(p.cmd.Path); err == nil && os.SameFile(now, p.program) && now.ModTime().Equal(p.program.ModTime()) {
+		return ""
+	} else if _, version, err := Find(ctx); err == nil {
+		return version
+	}
+	return ""
 }
 
 func (p *process) hasExited() bool {

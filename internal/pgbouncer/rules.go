@@ -128,8 +128,10 @@ func clientRules(lines, agentRole string, own []netip.Prefix, members []netip.Ad
 			fmt.Fprintln(&b, r.kind, r.databases, r.roles, network, r.method)
 		}
 	}
-	// PgBouncer has this superuser's password, and so would admit it without asking the server.
-	write(rule{kind: "host", databases: "all", roles: quote(agentRole), address: "all", method: "reject"})
+	// PgBouncer has the password of either role, and so would admit it without asking the server.
+	write(rule{kind: "host", databases: "all", roles: quote(agentRole) + "," + quote(LookupRole), address: "all", method: "reject"})
+	// Clients must not use up the connections for the lookup.
+	write(rule{kind: "host", databases: quote(LookupRole), roles: "all", address: "all", method: "reject"})
 	for line := range strings.Lines(lines) {
 		r, err := parseRule(line)
 		if err != nil {
@@ -156,6 +158,16 @@ func rulesIn(file string) string {
 		return ""
 	}
 	return AdmitPoolers(lines, nil)
+}
+
+// AdmitLookup returns the lines of pg_hba.conf that admit LookupRole from the sources, and only to
+// its database.
+func AdmitLookup(sources []string) string {
+	var b strings.Builder
+	for _, source := range sources {
+		fmt.Fprintf(&b, "hostssl %s %[1]s %s scram-sha-256\n", LookupRole, source)
+	}
+	return b.String() + "host all " + LookupRole + " all reject\n"
 }
 
 const poolerMark = " # for the poolers\n"

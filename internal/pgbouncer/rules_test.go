@@ -32,7 +32,11 @@ func TestRulesOfAServer(t *testing.T) {
 }
 
 func TestClientRules(t *testing.T) {
-	const agents = "host all \"ferryman\" 0.0.0.0/0 reject\nhost all \"ferryman\" ::/0 reject\n"
+	const agents = `host all "ferryman","ferryman_pooler" 0.0.0.0/0 reject
+host all "ferryman","ferryman_pooler" ::/0 reject
+host "ferryman_pooler" all 0.0.0.0/0 reject
+host "ferryman_pooler" all ::/0 reject
+`
 	for line, want := range map[string]string{
 		"hostssl shop shop 10.0.0.9/8 scram-sha-256 # the shop":   `hostssl "shop" "shop" 10.0.0.0/8 scram-sha-256`,
 		`host "all",sameuser a, "b c#" 10.0.0.0 255.255.0.0 md5`:  `host "all",sameuser "a","b c#" 10.0.0.0/16 md5`,

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/host/hostfs"
 	"ferryman/internal/wait"
@@ -63,6 +65,13 @@ func Run(stop context.Context, dir string, log *slog.Logger) error {
 	tasks.Go(func() {
 		for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 			k.survey(ctx)
+			k.follow(ctx, nil)
+			k.compareProgram(ctx)
+		}
+	})
+	tasks.Go(func() {
+		for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
+			k.tendLookup(ctx)
 			k.follow(ctx, nil)
 		}
 	})
@@ -117,6 +126,17 @@ func NewClient(dir string) *Client {
 		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, socketName))
 	}
 	return &Client{dir: dir, http: http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: 2 * consoleTimeout}}
+}
+
+// StartedBefore reports whether program has been installed since the pooler's start.
+func (c *Client) StartedBefore(program string) bool {
+	var stat unix.Stat_t
+	socket, err := os.Stat(filepath.Join(c.dir, socketName))
+	if err != nil || unix.Stat(program, &stat) != nil {
+		return false
+	}
+	installed := time.Unix(stat.Ctim.Unix()) // a package sets the other times
+	return socket.ModTime().Before(installed) && installed.Before(time.Now())
 }
 
 // Close closes the connection. The pooler keeps running.

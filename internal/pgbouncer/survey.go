@@ -31,24 +31,34 @@ const surveyQuery = `select not pg_is_in_recovery() as writable, pg_read_file(cu
 	current_setting('superuser_reserved_connections')::int -
 	coalesce(current_setting('reserved_connections', true)::int, 0) as connections`
 
-// ask returns the zero value after any error. The agents report what is wrong with a server.
-func (d Directive) ask(ctx context.Context, address string) server {
+func (d Directive) connect(ctx context.Context, address, role, password, database string) (*pgconn.PgConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	host, port, _ := net.SplitHostPort(address)
 	number, _ := strconv.Atoi(port)
-	cfg, err := baseConfig(d.Role, "postgres", host, number)
+	cfg, err := baseConfig(role, database, host, number)
 	if err != nil {
-		return server{}
+		return nil, err
 	}
-	cfg.Password, cfg.TLSConfig = d.Password, &tls.Config{ServerName: host, RootCAs: x509.NewCertPool()}
+	cfg.Password, cfg.TLSConfig = password, &tls.Config{ServerName: host, RootCAs: x509.NewCertPool()}
 	cfg.TLSConfig.RootCAs.AppendCertsFromPEM([]byte(d.CAs))
 	cfg.RuntimeParams = map[string]string{"application_name": "ferryman", "search_path": "pg_catalog"}
-	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	return pgconn.ConnectConfig(ctx, cfg)
+}
+
+func (d Directive) connectAsAgent(ctx context.Context, address string) (*pgconn.PgConn, error) {
+	conn, err := d.connect(ctx, address, d.Role, d.Password, "postgres")
 	if refusal := new(pgconn.PgError); errors.As(err, &refusal) && refusal.Code == "3D000" { // it has been dropped
-		cfg.Database = "template1"
-		conn, err = pgconn.ConnectConfig(ctx, cfg)
+		return d.connect(ctx, address, d.Role, d.Password, "template1")
 	}
+	return conn, err
+}
+
+// ask returns the zero value after any error. The agents report what is wrong with a server.
+func (d Directive) ask(ctx context.Context, address string) server {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	conn, err := d.connectAsAgent(ctx, address)
 	if err != nil {
 		return server{}
 	}

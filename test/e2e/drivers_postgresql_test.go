@@ -50,7 +50,9 @@ func newDriverCluster(t *testing.T, pooled bool) driverCluster {
 	c.Doc.Database.Durability, c.Doc.Database.TLS.Managed = model.DurabilityRequired, true
 	// A cluster with an api-server cannot publish the rule from the command line.
 	c.Doc.Database.Access = []string{"hostssl shop shop samenet scram-sha-256"}
-	c.Doc.Database.Pooler.Enabled = pooled
+	if pooled {
+		c.Doc.Database.Pooler = model.PoolerPolicy{Enabled: true, AcceptVulnerabilities: []string{model.PoolerVulnerability}}
+	}
 	c.publish(t)
 	c.awaitFailoverReady(t)
 
@@ -141,6 +143,7 @@ func TestPostgreSQLDrivers(t *testing.T) {
 // With the URL from `ferryman app create --pooled`, no client sees an error in planned work.
 func TestPooledDrivers(t *testing.T) {
 	c := newDriverCluster(t, true)
+	c.checkDriverSettings(t)
 	clients := harness.StartPooledClients(t, c.create)
 	switchOver := func() { c.ferryman("switchover --yes") }
 	for _, work := range []struct {
@@ -153,6 +156,54 @@ func TestPooledDrivers(t *testing.T) {
 		t.Log(work.name)
 		clients.ExpectNoError(t, work.run)
 	}
+}
+
+// settingsTable records in each row what its driver has set, and all values in effect. The
+// positive values of extra_float_digits are equivalent.
+const settingsTable = `create or replace function settings(own bool) returns jsonb return (
+		select coalesce(jsonb_object_agg(name, case when name = 'extra_float_digits' then (setting::int > 0)::text else setting end), '{}')
+		from pg_settings where not own or source in ('client', 'session'));
+	create table kept (n int, client text, pooled bool default false,
+		own jsonb default settings(true), effective jsonb default settings(false));
+	alter database shop set extra_float_digits = 0`
+
+// checkDriverSettings requires what a driver sets directly to hold through the pooler too.
+func (c driverCluster) checkDriverSettings(t *testing.T) {
+	names := []string{"psycopg", "sqlalchemy", "django", "rails", "jdbc", "asyncpg", "node-postgres", "pgx"}
+	primary, plain := c.lan.address(harness.PrimaryHost(c.awaitFailoverReady(t)))+":7001", ""
+	ask := func(sql string) string {
+		out, err := exec.Command("psql", "-XqAt", plain, "-c", sql).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v: %s", sql, err, out)
+		}
+		return strings.TrimSpace(string(out))
+	}
+	for _, way := range []struct{ name, flags, before string }{
+		{"direct", "--proxy " + primary, settingsTable}, {"pooled", "--pooled", "alter table kept alter pooled set default true"},
+	} {
+		urls := map[string]string{}
+		for _, name := range names {
+			urls[name] = c.create(way.flags + " --driver " + name)
+		}
+		plain = c.create("")
+		ask(way.before)
+		// A server connection keeps the settings that its role had at the login.
+		ask("select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = user and pid <> pg_backend_pid()")
+		t.Run("settings/"+way.name, func(t *testing.T) {
+			var drivers []*harness.Application
+			for name, url := range urls {
+				drivers = append(drivers, harness.StartDriver(t, name, harness.WithPasswordOf(url, plain)))
+			}
+			harness.AwaitNewWrites(t, harness.Slow, 3, drivers...)
+		})
+	}
+	t.Log(ask("select distinct client, own from kept where not pooled order by 1"))
+	if lost := ask(`select distinct client, key, value, p.effective->key from (select distinct client, own from kept where not pooled) d
+		join (select distinct client, effective from kept where pooled) p using (client), jsonb_each(own)
+		where p.effective->key <> value`); lost != "" {
+		t.Errorf("the pooler loses these settings (driver, name, direct value, pooled value):\n%s", lost)
+	}
+	ask("drop table kept")
 }
 
 // patroniConfiguration has the shortest timings that Patroni allows.

@@ -93,8 +93,9 @@ func (c driverCluster) poolerProcess(t *testing.T, host string) int {
 }
 
 var (
-	// sharedSettings matches the lines for TLS, the lookup of roles and the size of the pools.
-	sharedSettings = regexp.MustCompile(`(?m)^(\w+_tls_\w+|auth_file|auth_user|default_pool_size) = .*$`)
+	// sharedSettings matches the lines for TLS, the reset, the lookup of roles and the size of the
+	// pools.
+	sharedSettings = regexp.MustCompile(`(?m)^(\w+_tls_\w+|server_reset_query\w*|auth_file|auth_query|default_pool_size) = .*$`)
 	pgbenchRate    = regexp.MustCompile(`tps = ([\d.]+)`)
 )
 
@@ -108,6 +109,7 @@ func (c driverCluster) compareThroughput(t *testing.T, url string, f measurement
 		t.Fatal(err)
 	}
 	shared := sharedSettings.FindAllString(harness.ReadFile(t, filepath.Join(c.poolerDir(host), pgbouncer.ConfigName)), -1)
+	shared = append(shared, "auth_user = "+pgbouncer.LookupRole, "auth_dbname = "+pgbouncer.LookupRole)
 	startPgBouncer(t, c.lan, host, "6433", strings.Join(shared, "\n"))
 	createDriversTable(t, byHand) // waits for PgBouncer
 	var poolers []int

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -24,7 +25,8 @@ func TestPoolerQuickStart(t *testing.T) {
 	p.mustFail(t, "n1", first, "PgBouncer 1.18", oldPgBouncerRemedy)
 	p.run(t, "n1", aptInstall+"pgbouncer")
 	p.run(t, "n2", aptInstall+"pgbouncer")
-	p.quickStart(t, first, func(string) string { return "ferryman quickstart --join n1" + health })
+	p.mustFail(t, "n1", first, model.PoolerVulnerability, "--accept-vulnerability")
+	p.quickStart(t, first+" --accept-vulnerability "+model.PoolerVulnerability, func(string) string { return "ferryman quickstart --join n1" + health })
 	p.awaitOutput(t, "n1", "status", oldPgBouncerRemedy)
 	p.awaitOffer(t, "n3", false)
 	p.run(t, "n3", aptInstall+"pgbouncer")
@@ -32,15 +34,20 @@ func TestPoolerQuickStart(t *testing.T) {
 		p.awaitOffer(t, host, true)
 	}
 
-	p.awaitHealthy(t)
-	p.runBlock(t, "n1", quickRollouts+" --wait\nferryman certs database-ca >orders-ca.pem\n"+
-		`ferryman app create shop --pooled --yes >shop.url; psql -Xc 'create table written (client text, n int)' "$(cat shop.url)"`)
-	p.password = regexp.MustCompile(`shop:(\w+)@`).FindStringSubmatch(p.run(t, "n1", "cat /srv/shop.url"))[1]
+	p.createShop(t)
 	p.runLoggingEvents(t,
 		scenario{"rules that lock the poolers out", p.runLockout},
 		scenario{"rules and health without an agent", p.runRulesWithoutAgent},
 		scenario{"plain reboot", p.runPlainReboot},
 	)
+}
+
+func (p *poolerTest) createShop(t *testing.T) {
+	t.Helper()
+	p.awaitHealthy(t)
+	p.runBlock(t, "n1", quickRollouts+" --wait\nferryman certs database-ca >orders-ca.pem\n"+
+		`ferryman app create shop --pooled --yes >shop.url; psql -Xc 'create table written (client text, n int)' "$(cat shop.url)"`)
+	p.password = regexp.MustCompile(`shop:(\w+)@`).FindStringSubmatch(p.run(t, "n1", "cat /srv/shop.url"))[1]
 }
 
 // setAccess returns the command that sets database.access.

@@ -32,6 +32,8 @@ type poolerTest struct {
 	clients *harness.PooledClients
 }
 
+const acceptVulnerability = "'database.pooler.acceptVulnerabilities=[" + model.PoolerVulnerability + "]'"
+
 func newPoolerTest(t *testing.T) poolerTest {
 	t.Helper()
 	p := poolerTest{majorTest: newMajorTest(t)}
@@ -54,7 +56,12 @@ func newPoolerTest(t *testing.T) poolerTest {
 		"echo postgresql-17 >>/etc/ferryman/packages; ln -s /shared/pgbouncer/pgbouncer /usr/local/sbin\n"+
 		`echo 'database: {health_listen: ":8008"}' >/etc/ferryman/agent.d/health.yaml`+"\n")
 	p.awaitOutput(t, "n1", "review | grep -c 'does not present' || true", "^0")
-	out := p.runInSrv(t, "n1", guideBlocks(t, "postgresql/pooler.md", "Turn it on")[0])
+	guide := guideBlocks(t, "postgresql/pooler.md", "Turn it on")
+	p.mustFail(t, "n1", guide[0], model.PoolerVulnerability)
+	if _, err := p.connect(t.Context(), "n1", "shop", ""); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("a vulnerable PgBouncer listens without consent: %v", err)
+	}
+	out := p.runInSrv(t, "n1", guide[1]+"\n"+guide[0])
 	found := regexp.MustCompile(`postgresql://shop:(\w+)@\S+`).FindStringSubmatch(out)
 	if found == nil {
 		t.Fatalf("no URL in:\n%s", out)
@@ -209,7 +216,7 @@ func (p poolerTest) planned(name, command string) scenario {
 
 func TestPoolerGuide(t *testing.T) {
 	p := newPoolerTest(t)
-	p.runLoggingEvents(t, scenario{"logins", p.checkLogins})
+	p.runLoggingEvents(t, scenario{"logins", p.checkLogins}, scenario{"sessions", p.checkSessions})
 	p.clients = p.startPooledClients(t, "n1", "/etc/hosts", p.run(t, "n1", "cat /etc/hosts")+"\n")
 	p.runLoggingEvents(t,
 		p.planned("switchover", "ferryman switchover --yes"),
@@ -272,6 +279,43 @@ func (p poolerTest) checkLogins(t *testing.T) {
 				t.Errorf("after %q, %s logs in through %s: got %v", test.setup, test.role, host, err)
 			}
 		}
+	}
+}
+
+// keepsSetting reports whether a client of a pooler still has its setting in the next transaction.
+func (p poolerTest) keepsSetting(t *testing.T, conn *pgx.Conn) (kept bool) {
+	t.Helper()
+	_, err := conn.Exec(t.Context(), "set app.tenant = 1")
+	if err == nil {
+		err = conn.QueryRow(t.Context(), "select current_setting('app.tenant', true) is not distinct from '1'").Scan(&kept)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return kept
+}
+
+// checkSessions leaves a transaction in session mode open during a switchover.
+func (p poolerTest) checkSessions(t *testing.T) {
+	p.mustSQL(t, harness.PrimaryHost(p.awaitHealthy(t)), "create role reports login password 'secret'")
+	p.runBlock(t, "n1", guideBlocks(t, "postgresql/pooler.md", "Sessions")[0])
+	if p.keepsSetting(t, p.mustConnect(t, "n2")) {
+		t.Error("a setting has outlasted its transaction")
+	}
+	conn, err := p.connect(t.Context(), "n2", "reports", "secret")
+	if err != nil || !p.keepsSetting(t, conn) {
+		t.Fatalf("session mode does not keep a setting (%v)", err)
+	}
+	tx, err := conn.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.during(t, labHosts, func() { p.ferryman(t, "n1", "switchover --yes") }).expectNoError(t)
+	if err := tx.Commit(t.Context()); err == nil {
+		t.Error("a session has outlasted a switchover")
+	}
+	if events := p.run(t, "n1", "ferryman events"); strings.Contains(events, "is postponed") {
+		t.Errorf("a session has held up the switchover:\n%s", events)
 	}
 }
 

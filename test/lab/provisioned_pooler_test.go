@@ -27,7 +27,7 @@ func TestProvisionedPooler(t *testing.T) {
 	s := newProvisionedCluster(t, "orders")
 	s.setUpServer(t, "/usr/local/bin/provisioner")
 	create := strings.Split(s.guide(t, "Create the cluster")[0], "\n")[1]
-	s.operate(t, create+" --pooler\nferryman app create shop --pooled >shop.url\n"+quickRollouts)
+	s.operate(t, create+" --pooler --set "+acceptVulnerability+"\nferryman app create shop --pooled >shop.url\n"+quickRollouts)
 	query, _ := s.application(t)
 	harness.Slow.Until(t, "the application creates its table", func() error {
 		_, err := query(t.Context(), "create table orders (n int primary key)")

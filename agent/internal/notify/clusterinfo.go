@@ -103,6 +103,7 @@ func (p *ClusterInfoPublisher) Publish(ctx context.Context) {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
 			info.ProtectSlots, info.LeaseTTL, info.Poolers = previous.ProtectSlots, previous.LeaseTTL, previous.Poolers
+			info.PoolerLookup = previous.PoolerLookup
 			info.Topology, info.ID, info.TLS, info.WantsTLS = previous.Topology, previous.ID, previous.TLS, previous.WantsTLS
 			info.Backups, info.SecondBackups, info.Standby = previous.Backups, previous.SecondBackups, previous.Standby
 		}
@@ -148,7 +149,7 @@ func (p *ClusterInfoPublisher) write(ctx context.Context, db config.Database, in
 // fromState returns what the engine of a service on node self needs to know of s.
 func fromState(s model.State, self model.NodeID, service string) dbhooks.ClusterInfo {
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
-	info.Poolers = s.PoolerPolicy().Enabled
+	info.Poolers, info.PoolerLookup = s.PoolerPolicy().Enabled, s.PoolerPolicy().Enabled && s.Format >= model.FormatTenantPooler
 	info.Leaving = s.Members[self].Want == model.WantLeaving
 	if s.Accepted != nil && builtin.Resolve(s.Accepted.Document.Database.Engine).LogicalSlots {
 		db := s.Accepted.Document.WithDefaults().Database

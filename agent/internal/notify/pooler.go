@@ -51,6 +51,8 @@ type PoolerDirector struct {
 	// Dir and Unit are those of the pooler.
 	Dir, Unit string
 	Units     PoolerUnits
+	// Program is what the unit runs. If it is empty, that is the agent's own program.
+	Program string
 	// Taken are the addresses on which the agent, the guard and the database listen.
 	Taken    []string
 	CaughtUp func() bool
@@ -62,6 +64,7 @@ type PoolerDirector struct {
 	status       atomic.Pointer[model.PoolerStatus]
 	hostStopping atomic.Bool
 	departing    atomic.Bool
+	restarting   atomic.Bool
 }
 
 // Status returns nil unless the node should have a pooler.
@@ -137,6 +140,28 @@ func (p *PoolerDirector) BeforeStep(ctx context.Context, st model.Step) {
 	_ = p.Stop(ctx) // the agent repeats this when it exits, and logs an error
 }
 
+// Restart runs model.OpRestartPooler. The pooler stops as it does for a reboot.
+func (p *PoolerDirector) Restart(ctx context.Context) error {
+	if p.Status() == nil {
+		return errors.New("this node has no pooler")
+	}
+	isCurrent := func() bool { status := p.Status(); return status.TakesClients() && status.Outdated == "" }
+	if status := p.Status(); status != nil && status.Outdated != "" { // otherwise an earlier attempt has stopped it
+		p.restarting.Store(true)
+		err := p.Units.Stop(ctx, p.Unit)
+		p.restarting.Store(false)
+		if err = cmp.Or(err, p.start(ctx)); err != nil {
+			return err
+		}
+	}
+	for !isCurrent() {
+		if !wait.Sleep(ctx, poolerPoll/10) {
+			return fmt.Errorf("the pooler does not serve after its restart; see the journal of %s", p.Unit)
+		}
+	}
+	return nil
+}
+
 // Stop stops the pooler once its transactions have ended, and deletes its files.
 func (p *PoolerDirector) Stop(ctx context.Context) error {
 	if p == nil {
@@ -186,11 +211,16 @@ func (p *PoolerDirector) direct(ctx context.Context, client *pgbouncer.Client, s
 	status, err := client.Send(ctx, d)
 	if err != nil && p.departing.Load() {
 		return nil
+	} else if err != nil && p.restarting.Load() {
+		return &model.PoolerStatus{Stopping: true}
 	} else if err != nil {
 		if err := cmp.Or(unsaved, p.start(ctx)); err != nil {
 			return failed("cannot start %s: %v; upgrade Ferryman's package on this host if it lacks that unit", p.Unit, err)
 		}
 		return failed("%s does not respond: %v; see its journal", p.Unit, err)
+	}
+	if own, _ := os.Executable(); !status.Resets && client.StartedBefore(cmp.Or(p.Program, own)) {
+		status.Outdated = "Ferryman has been upgraded"
 	}
 	host, _, _ := net.SplitHostPort(p.Database.Address)
 	status.Address = net.JoinHostPort(host, strconv.Itoa(d.Port))
@@ -210,6 +240,11 @@ func (p *PoolerDirector) start(ctx context.Context) error {
 // PoolerDirective returns the part of a node's directive that follows from s.
 func PoolerDirective(s model.State, self model.NodeID) pgbouncer.Directive {
 	d := pgbouncer.Directive{Port: s.PoolerPolicy().Port, Rules: s.AccessRules(), MaxWait: s.LongestPoolerPause() + model.Duration(time.Minute)}
+	d.SessionRoles = s.PoolerPolicy().SessionRoles()
+	d.NeedsFix = s.StrictPoolers && !s.PoolerPolicy().AcceptsVulnerability()
+	// A new database would not reach the reserve of a major upgrade.
+	d.AdmitsLookup, d.InstallsLookup = s.Format >= model.FormatTenantPooler, s.Standby == nil && !s.Major.Open()
+	d.LookupFallback = !s.StrictPoolers || !d.InstallsLookup
 	if s.DatabaseCA != nil {
 		d.CAs = strings.Join(s.DatabaseCA.Trusted(), "")
 	}

@@ -74,7 +74,7 @@ var checks = []struct {
 	{[]string{"database.durability", "database.syncReplicas", "database.syncAcrossZones",
 		"nodeSettings.*.neverSynchronous"}, (*cluster).compareDurability},
 	{[]string{"database.tls.managed", "database.tls.names", "database.tls.port", "database.tls.only"}, (*cluster).compareTLS},
-	{[]string{"database.pooler.enabled", "database.pooler.port"}, (*cluster).comparePoolers},
+	{[]string{"database.pooler.enabled", "database.pooler.port", "database.pooler.roles.*.mode"}, (*cluster).comparePoolers},
 	{[]string{"database.protectLogicalSlots", "nodeSettings.*.noLoadBalance", "nodeSettings.*.applyDelay"}, (*cluster).compareGenerations},
 	{[]string{"standby.sources", "standby.sourceCA"}, (*cluster).compareSources},
 	{[]string{"standby.demote", "standby.promote"}, (*cluster).compareStandby},
@@ -87,6 +87,7 @@ var checks = []struct {
 // they are accepted. A test requires every key to be here or in checks.
 var policies = strings.Fields(`cluster generation expires confirmShrink paused
 	database.failover.maxLagBytes database.failover.failback database.pooler.drainTimeout
+	database.pooler.acceptVulnerabilities
 	database.roles.*.allowColocation nodeSettings.*.neverPromote nodeSettings.*.failoverPriority
 	rollout.maxUnavailable rollout.canary rollout.bake rollout.minHealthy rollout.stepDeadline
 	rollout.progressDeadline rollout.switchoverTimeout rollout.writeBudget rollout.onFailure

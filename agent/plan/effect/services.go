@@ -83,9 +83,22 @@ func (c *cluster) comparePoolers() {
 			c.add("database.pooler", m.ID, settling, cmp.Or(pooler.Problem, "the pooler is still running"), "")
 		case !policy.Enabled:
 		case pooler != nil && pooler.Problem != "":
-			c.add("database.pooler", m.ID, settling, pooler.Problem, "")
+			patience := settling
+			if strings.Contains(pooler.Problem, model.PoolerVulnerability) && !policy.AcceptsVulnerability() {
+				patience = stuck
+			}
+			c.add("database.pooler", m.ID, patience, pooler.Problem, "")
+		case pooler.Serves() && !pooler.Resets && c.State.Format >= model.FormatTenantPooler:
+			const cause = "the pooler is of an older release, and lets a client inherit the session of another"
+			if pooler.Outdated != "" {
+				c.add("database.pooler", m.ID, working, cause, "it is restarted in its turn; see `ferryman status`")
+			} else {
+				c.add("database.pooler", m.ID, stuck, cause, "upgrade Ferryman's package on that host")
+			}
 		case !pooler.Serves() || !strings.HasSuffix(pooler.Address, ":"+strconv.Itoa(policy.Port)):
 			c.add("database.pooler", m.ID, settling, "no pooler serves port "+strconv.Itoa(policy.Port), "")
+		case !slices.Equal(pooler.SessionRoles, policy.SessionRoles()):
+			c.add("database.pooler.roles", m.ID, settling, "the pooler has session mode for other roles", "")
 		}
 	}
 }

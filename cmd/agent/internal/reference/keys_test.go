@@ -28,10 +28,11 @@ type keyReference struct {
 
 // keyChoices lists the values of enumerated keys.
 var keyChoices = map[string][]any{
-	"log.level":              {"debug", "info", "warn", "error"},
-	"log.format":             {"text", "json"},
-	"database.supervisor":    {config.SupervisorProcess, config.SupervisorSystemd},
-	"database.failover.mode": {model.FailoverManual, model.FailoverAutomatic},
+	"log.level":                    {"debug", "info", "warn", "error"},
+	"log.format":                   {"text", "json"},
+	"database.supervisor":          {config.SupervisorProcess, config.SupervisorSystemd},
+	"database.failover.mode":       {model.FailoverManual, model.FailoverAutomatic},
+	"database.pooler.roles.*.mode": {model.PoolTransaction, model.PoolSession},
 	"database.durability": {
 		model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal, model.DurabilityDefault,
 	},

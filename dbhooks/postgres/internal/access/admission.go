@@ -82,7 +82,8 @@ func (m *Manager) memberFields() string {
 	return "all,replication " + session.Identifier(m.dialer.User())
 }
 
-// memberRules returns the lines of pg_hba.conf that admit the agents and the replicas.
+// memberRules returns the lines of pg_hba.conf that admit the agents, the replicas and the poolers'
+// lookup.
 func (m *Manager) memberRules() string {
 	a, who := m.loadAdmission(), m.memberFields()
 	kind, method := "host", "md5" // md5 also accepts a password stored for SCRAM
@@ -110,12 +111,20 @@ func (m *Manager) memberRules() string {
 		}
 		b.WriteByte('\n')
 	}
+	if m.hasPoolerLookup() {
+		b.WriteString(pgbouncer.AdmitLookup(a.sources(m.Members())))
+	}
 	return b.String()
 }
 
 func (m *Manager) hasPoolers() bool {
 	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir) // the agent rewrites a damaged file
 	return cluster.Poolers && len(cluster.Members) > 0
+}
+
+func (m *Manager) hasPoolerLookup() bool {
+	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir) // as in hasPoolers
+	return cluster.PoolerLookup && len(cluster.Members) > 0
 }
 
 // admitPoolers returns the lines of the desired state with those that admit the members' poolers.
@@ -265,7 +274,7 @@ func (m *Manager) Tend(ctx context.Context, c *session.Client, in session.Info, 
 		m.warnings, m.edited = nil, nil
 		return nil
 	}
-	inputs := fmt.Sprint(m.Members(), m.hasPoolers(), in.Loaded, m.cfg.CurrentPassword(), m.dialer.LoginError())
+	inputs := fmt.Sprint(m.Members(), m.hasPoolers(), m.hasPoolerLookup(), in.Loaded, m.cfg.CurrentPassword(), m.dialer.LoginError())
 	if c != nil && inputs == m.admittedFor && time.Since(m.admitted) < admissionEvery {
 		if m.edited != nil { // a change of the desired rules may have been in progress
 			m.edited = m.findEdit(path)

@@ -137,8 +137,10 @@ func (a *appCreator) printURL(password string) error {
 	if a.pooled {
 		var caveats []string
 		login, caveats = a.driver.Pool(login, clients.Poolers(a.before.State))
-		cli.Say(a.cmd, "LISTEN, SET outside a transaction, session advisory locks and temporary tables, as in most migrations, "+
-			"need the direct URL, because other clients would inherit them; repeat this command without --pooled to print it")
+		if !slices.Contains(a.before.State.PoolerPolicy().SessionRoles(), a.name) {
+			cli.Say(a.cmd, "SET, LISTEN, session advisory locks and temporary tables last for only one transaction; make lasting "+
+				"settings with ALTER ROLE, and run migrations with the direct URL, which this command prints without --pooled")
+		}
 		for _, caveat := range caveats {
 			cli.Say(a.cmd, "%s", caveat)
 		}
@@ -186,6 +188,9 @@ func (a *appCreator) create() error {
 			model.ErrRefused, strings.Join(nodes, ", "))
 	}
 	app := onhost.Application{Address: primary, Name: a.name, Reset: a.reset, Reads: a.reads}
+	if a.pooled {
+		app.PooledDriver = a.driver.Name
+	}
 	check, create := a.functions()
 	var exists bool
 	if err := a.Within(a.cmd, func(ctx context.Context) (err error) {

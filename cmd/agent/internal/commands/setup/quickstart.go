@@ -79,6 +79,7 @@ sudo ferryman quickstart cache --instance cache --port 7441 --unit redis-server`
 	f.StringVar(&q.desiredFile, "desired", "", "`file` with the desired state of a new cluster; required for NDB Cluster")
 	f.BoolVar(&q.TLS, "tls", true, "a new database accepts only TLS, with certificates that Ferryman issues; false allows plaintext")
 	f.BoolVar(&q.Pooler, "pooler", false, "PostgreSQL: run PgBouncer on each host; install it there first")
+	f.StringSliceVar(&q.AcceptVulnerabilities, "accept-vulnerability", nil, "with --pooler: run a PgBouncer that has this `CVE`")
 	f.StringVar(&q.Name, "name", "", "name of this node (default: the host name)")
 	f.StringVar(&q.Address, "address", "", "name or IP address by which the other hosts reach this one (default: detected)")
 	f.Uint16Var(&q.Port, "port", 0, "port on which the agents reach this one; each instance needs its own (default: 7440)")
@@ -103,9 +104,12 @@ func (q *quickStart) checkUsage() error {
 	changed := q.cmd.Flags().Changed
 	q.TLS, q.NoTLS = q.TLS && changed("tls"), !q.TLS
 	if q.Pooler {
-		if _, _, err := pgbouncer.Find(q.cmd.Context()); err != nil {
+		var err error
+		if _, q.PoolerVersion, err = pgbouncer.Find(q.cmd.Context()); err != nil {
 			return fmt.Errorf("%w: %w", model.ErrRefused, err)
 		}
+	} else if changed("accept-vulnerability") {
+		return cli.Usage("--accept-vulnerability needs --pooler")
 	}
 	for _, network := range q.Networks {
 		if _, err := netip.ParsePrefix(network); err != nil {

@@ -53,6 +53,7 @@ waits:
   missing-service: No host offers a service that a role needs. Add a host that lists the role.
   no-answer: A database was started but is not responding.
   pooler: The poolers are pausing their clients before the primary is interrupted.
+  pooler-restart: An outdated pooler is restarted once all other poolers take clients.
   pooler-transaction: An open transaction in a pooler is postponing the interruption of the primary.
   no-candidate: The primary has failed and no replica can be promoted safely.
   no-cluster: The cluster has not been bootstrapped.

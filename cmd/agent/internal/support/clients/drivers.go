@@ -56,6 +56,8 @@ type Driver struct {
 	NeedsProxy bool
 	// Caveat is what the operator must know about direct connections, if anything.
 	Caveat string
+	// Settings are those that the driver makes when it connects, and that a pooler does not keep.
+	Settings map[string]string
 	// URL returns the connection string.
 	URL func(Login) string
 }
@@ -71,14 +73,17 @@ const (
 var DefaultDriver = Driver{URL: libpqURL,
 	Caveat: "this URL is for libpq, as in psql; for other drivers, such as pgx, lib/pq or JDBC, pass --driver"}
 
+// exactFloats has the same effect as any other positive value.
+var exactFloats = map[string]string{"extra_float_digits": "2"}
+
 // Drivers lists the drivers that have been tested with their URLs.
 var Drivers = []Driver{
 	{Name: "asyncpg", NeedsProxy: true, URL: func(l Login) string { return l.url(l.target()) }},
 	{Name: "django", URL: hostsInQueryURL},
-	{Name: "jdbc", NeedsProxy: true, URL: jdbcURL},
-	{Name: "jdbc-direct", URL: jdbcURL,
+	{Name: "jdbc", NeedsProxy: true, URL: jdbcURL, Settings: exactFloats},
+	{Name: "jdbc-direct", URL: jdbcURL, Settings: exactFloats,
 		Caveat: "socketTimeout also fails any query that sends nothing for 5 seconds; raise it, or use --driver jdbc"},
-	{Name: "lib/pq", NeedsProxy: true, URL: pqURL},
+	{Name: "lib/pq", NeedsProxy: true, URL: pqURL, Settings: exactFloats},
 	{Name: "libpq", URL: libpqURL},
 	{Name: "node-postgres", NeedsProxy: true, URL: nodeURL},
 	{Name: "pgx", NeedsProxy: true, URL: commonURL},
@@ -86,7 +91,7 @@ var Drivers = []Driver{
 		Caveat: "a query hangs when the primary's host fails, unless its context has a deadline; set one, or use --driver pgx"},
 	{Name: "psycopg", URL: libpqURL},
 	// The pg gem does not try the next host after connect_timeout.
-	{Name: "rails", NeedsProxy: true, URL: libpqURL},
+	{Name: "rails", NeedsProxy: true, URL: libpqURL, Settings: map[string]string{"client_min_messages": "warning"}},
 	{Name: "sqlalchemy", URL: hostsInQueryURL},
 }
 

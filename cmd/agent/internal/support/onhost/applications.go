@@ -27,6 +27,8 @@ type Application struct {
 	Reset    bool   `json:"reset,omitempty"`
 	// Reads is the database of a read-only role.
 	Reads string `json:"reads,omitempty"`
+	// PooledDriver names the driver whose settings the role gets.
+	PooledDriver string `json:"pooledDriver,omitempty"`
 	// Login is the argument of CheckLogin.
 	Login engine.Login `json:"login,omitzero"`
 }
@@ -46,7 +48,13 @@ var (
 			if !ApplicationName.MatchString(a.Name) {
 				return false, fmt.Errorf("%w: %q is not a name for an application", model.ErrInvalid, a.Name)
 			}
-			return db.CreateApplication(ctx, a.Address, a.Name, a.Password, a.Reset)
+			var settings map[string]string
+			for _, d := range clients.Drivers {
+				if d.Name == a.PooledDriver {
+					settings = d.Settings
+				}
+			}
+			return db.CreateApplication(ctx, a.Address, a.Name, a.Password, a.Reset, settings)
 		}),
 		event: Application.command}
 	CheckLogin = Func[Application, None]{name: "CheckLogin",

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -63,8 +64,11 @@ type Request struct {
 	Desired []byte
 	// TLS insists on database.tls.managed, which a new database gets by default. NoTLS declines it.
 	TLS, NoTLS bool
-	// Pooler sets database.pooler.enabled.
-	Pooler bool
+	// Pooler sets database.pooler.enabled, and AcceptVulnerabilities the key beside it.
+	// PoolerVersion is that of this host's PgBouncer.
+	Pooler                bool
+	AcceptVulnerabilities []string
+	PoolerVersion         string
 	// ServedTLS reports that the desired state at source.url is known to have that key.
 	ServedTLS bool
 	// Password and BackupSecrets, by file name, are optional. An Invitation's take precedence.
@@ -357,7 +361,7 @@ func (p *planner) addDesiredState() error {
 	}
 	given := content
 	if content, err = p.withTLS(content, path); err == nil && p.Pooler {
-		content, err = withPooler(content, path)
+		content, err = withPooler(content, path, p.AcceptVulnerabilities)
 	}
 	if err != nil {
 		return err
@@ -372,6 +376,9 @@ func (p *planner) addDesiredState() error {
 	case doc.Cluster != "" && doc.Cluster != p.Cluster || doc.Database.Engine != "" && doc.Database.Engine != p.Engine.Name:
 		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", model.ErrInvalid,
 			doc.Cluster, doc.Database.Engine, p.Cluster, p.Engine.Name)
+	case p.Pooler && model.PoolerIsVulnerable(p.PoolerVersion) && !doc.Database.Pooler.AcceptsVulnerability():
+		return fmt.Errorf("%w: %s, or pass --accept-vulnerability %s", model.ErrRefused,
+			model.DescribePoolerVulnerability(p.PoolerVersion), model.PoolerVulnerability)
 	case p.TLS && !doc.Database.TLS.Managed, p.NoTLS && doc.Database.TLS.Managed:
 		return fmt.Errorf("%w: --tls has no effect on a desired state with its own choice; set database.tls.managed in it", model.ErrInvalid)
 	case bytes.Equal(existing, content):
@@ -409,15 +416,24 @@ func (p *planner) withTLS(text []byte, path string) ([]byte, error) {
 		"false, and sign it again", model.ErrRefused, key)
 }
 
-// withPooler adds database.pooler.enabled to a desired state.
-func withPooler(text []byte, path string) ([]byte, error) {
-	switch doc, err := source.Read(text, path); {
-	case err != nil || doc.Database.Pooler.Enabled:
+// withPooler adds database.pooler.enabled to a desired state, and any accepted vulnerabilities.
+func withPooler(text []byte, path string, accepted []string) ([]byte, error) {
+	doc, err := source.Read(text, path)
+	var changes []edit.Assignment
+	if !doc.Database.Pooler.Enabled {
+		changes = append(changes, edit.Assignment{Key: "database.pooler.enabled", Value: "true"})
+	}
+	if len(accepted) > 0 && !slices.Equal(accepted, doc.Database.Pooler.AcceptVulnerabilities) {
+		list, _ := json.Marshal(accepted) // cannot fail for strings
+		changes = append(changes, edit.Assignment{Key: "database.pooler.acceptVulnerabilities", Value: string(list)})
+	}
+	switch {
+	case err != nil || len(changes) == 0:
 		return text, err
 	case source.Signed(text):
-		return nil, fmt.Errorf("%w: the desired state is signed; set database.pooler.enabled in it, and sign it again", model.ErrRefused)
+		return nil, fmt.Errorf("%w: the desired state is signed; set %s in it, and sign it again", model.ErrRefused, changes[0].Key)
 	}
-	return edit.Assign(text, []edit.Assignment{{Key: "database.pooler.enabled", Value: "true"}})
+	return edit.Assign(text, changes)
 }
 
 // addedKeys names what withTLS and withPooler have added to a valid desired state.
@@ -429,6 +445,9 @@ func (p *planner) addedKeys(given []byte, path string) string {
 	}
 	if p.Pooler && !doc.Database.Pooler.Enabled {
 		keys = append(keys, "database.pooler.enabled")
+	}
+	if len(p.AcceptVulnerabilities) > 0 && !doc.Database.Pooler.AcceptsVulnerability() {
+		keys = append(keys, "database.pooler.acceptVulnerabilities")
 	}
 	return strings.Join(keys, " and ")
 }

@@ -18,7 +18,7 @@ import (
 
 // Topics lists the values of Finding.Topic.
 var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names",
-	"source", "unreplicated", "desired"}
+	"source", "unreplicated", "desired", "pooler"}
 
 // Finding is a risk and what to do about it.
 type Finding struct {
@@ -71,6 +71,7 @@ func Cluster(report model.Report) []Finding {
 	r.reviewBackups()
 	r.reviewTLS()
 	r.reviewDNS()
+	r.reviewPoolers()
 	r.reviewGaps()
 	return r.findings
 }
@@ -79,7 +80,8 @@ func Cluster(report model.Report) []Finding {
 // desired state at its word.
 func (r *reviewer) reviewGaps() {
 	topics := map[string]string{"database.durability": "durability", "database.syncAcrossZones": "durability",
-		"database.failover": "failover", "database.tls": "tls", "backups": "backups", "dns": "names", "hosts": "hosts"}
+		"database.failover": "failover", "database.tls": "tls", "backups": "backups", "dns": "names", "hosts": "hosts",
+		"database.pooler": "pooler"}
 	for _, g := range effect.Gaps(r.Report) {
 		topic := "desired"
 		for key, name := range topics {
