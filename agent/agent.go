@@ -108,7 +108,7 @@ func RunGuard(ctx context.Context, path string, standby bool, version string, lo
 }
 
 // Recovery rebuilds a cluster that has permanently lost quorum from this node alone. It locks the
-// data directory while it is open, and changes nothing before Carry.
+// data directory while it is open, and changes nothing before Commit.
 type Recovery membership.Recovery
 
 // Other is the current condition of another member during a Recovery.

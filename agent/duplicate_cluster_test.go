@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -11,6 +12,8 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/state"
+	"ferryman/dbhooks"
+	"ferryman/internal/backupstore"
 	"ferryman/model"
 )
 
@@ -135,6 +138,101 @@ func TestReturningMajorityAsksBeforeItEnablesWrites(t *testing.T) {
 		}
 		primary.departs()
 		other.departs()
+	})
+}
+
+// owningBackups claims its repository, and takes no backups.
+type owningBackups struct{ dbhooks.BackupEngine }
+
+func (owningBackups) BackupTraits() model.BackupTraits { return model.BackupTraits{} }
+
+func (owningBackups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	r := job.Repository
+	return backupstore.WriteOwner(ctx, backupstore.Dir{Root: r.Path}, r.Name, backupstore.Owner{Cluster: r.Cluster}, false)
+}
+
+func (owningBackups) ListBackups(context.Context, dbhooks.BackupJob) (model.Catalog, error) {
+	return model.Catalog{}, nil
+}
+
+func (owningBackups) CreateBackup(context.Context, dbhooks.BackupJob) (string, error) {
+	return "", model.ErrUnsupported
+}
+
+// formWithRepository is formWithFailover for a cluster that owns a backup repository.
+func (l *lab) formWithRepository() (model.Report, *host) {
+	for _, h := range l.hosts {
+		h.change = func(d *agent.Deps) { d.Services[0].Backups = owningBackups{} }
+	}
+	l.formWithFailover("10s")
+	l.doc.set(automatic(len(l.hosts), 3, "10s") + "\nbackups: {repository: {path: " + memoryDir(l.t) + ", unencrypted: true}}\n")
+	r, _ := l.until("the cluster owns its repository", time.Minute, func(r model.Report) bool {
+		b := r.State.BackupSet(false)
+		return b != nil && b.HasOwned()
+	})
+	return r, l.primary(r)
+}
+
+// The old majority returns when it reaches neither the survivor nor an api-server.
+func TestReturningMajorityFindsTheRecoveryInTheRepository(t *testing.T) {
+	for name, reboots := range map[string]bool{"after a power failure": true, "after a partition": false} {
+		t.Run(name, func(t *testing.T) {
+			inLab(t, 46, three, func(t *testing.T, l *lab) {
+				before, primary := l.formWithRepository()
+				survivor, other := l.others(primary)[0], l.others(primary)[1]
+				if reboots {
+					primary.die()
+					other.die()
+				}
+				l.partition(primary, other, survivor)
+				_ = survivor.stop()
+				time.Sleep(40 * time.Second)
+				survivor.recovered(l.id(before, survivor.name))
+				survivor.start()
+				time.Sleep(5 * time.Second)
+				survivor.die()
+				for _, h := range []*host{primary, other} {
+					if l.links.Rejoin(h.cfg.Node.Address); reboots {
+						h.boots()
+					}
+				}
+				for range 3000 {
+					if p := l.db.Primaries(); len(p) > 0 {
+						t.Fatalf("%q accept writes", p)
+					}
+					time.Sleep(10 * time.Millisecond)
+				}
+				primary.departs()
+				other.departs()
+			})
+		})
+	}
+}
+
+// The operator could not see the majority. A record in the repository stops none of its members,
+// even when their agents restart.
+func TestRecordedRecoveryDoesNotStopAMajorityThatKeptItsQuorum(t *testing.T) {
+	inLab(t, 47, three, func(t *testing.T, l *lab) {
+		before, primary := l.formWithRepository()
+		left, other := l.others(primary)[0], l.others(primary)[1]
+		l.partition(left)
+		_ = left.stop()
+		time.Sleep(time.Minute)
+		left.recovered(l.id(before, left.name))
+		left.start()
+		time.Sleep(5 * time.Second)
+		left.die()
+		for _, h := range []*host{other, primary} {
+			time.Sleep(2 * time.Minute)
+			_ = h.stop()
+			h.start()
+		}
+		time.Sleep(2 * time.Minute)
+		for _, h := range []*host{other, primary} {
+			if _, ok := h.backend(); !ok {
+				t.Errorf("%s was told to depart: %v", h.name, h.running.err)
+			}
+		}
 	})
 }
 

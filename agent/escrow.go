@@ -71,6 +71,9 @@ func (n *node) escrowKey() (string, error) {
 // currentEscrow returns this host's secrets. It reports false while one is missing, because the
 // repository may have the only copy.
 func (n *node) currentEscrow(s model.State) (e backupstore.Escrow, ok bool) {
+	if r := s.Rotations[model.SecretPassword]; r.ID != "" && !r.IsHeldBy(n.self.ID) {
+		return e, false
+	}
 	password, err := n.secrets.Password()
 	if e.Password = password; err != nil && n.cfg.All()[0].PasswordFile != "" {
 		return e, false
@@ -80,6 +83,26 @@ func (n *node) currentEscrow(s model.State) (e backupstore.Escrow, ok bool) {
 	key, err := dbca.Authority(s.DatabaseCA.Current).ReadKey(n.secrets.DatabaseDir)
 	e.CA, e.CAKey = s.DatabaseCA.Current, string(key)
 	return e, err == nil
+}
+
+// escrowedPassword returns the password in the first repository, or "" if there is none.
+func (n *node) escrowedPassword(ctx context.Context, s model.State) (string, error) {
+	b := s.BackupSet(false)
+	key, err := n.escrowKey()
+	if err != nil || key == "" || b == nil || !b.HasOwned() || n.heartbeat.Engine == nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkEvery)
+	defer cancel()
+	r := dbhooks.NewRepository(b.Policy.Repository, s.Cluster, n.cfg.Backups.SecretsDir)
+	var e backupstore.Escrow
+	if err := abandonable(ctx, func() (err error) {
+		e, err = nativebackup.ReadEscrow(ctx, r, nativebackup.OwnerFolder(n.heartbeat.Engine, r), key)
+		return err
+	}); err != nil {
+		return "", err
+	}
+	return e.Password, nil
 }
 
 // inheritCA saves the key of the CA of the cluster that this one replaces, and returns that CA, or

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -170,6 +171,9 @@ func (k *heartbeatKeeper) renew(ctx context.Context, s model.State, b *model.Bac
 	t, err := backupstore.ReadTenure(ctx, store, folder)
 	if t.Cluster != "" {
 		k.reportedMissing.Delete(b.Repository)
+	}
+	if t.Cluster == s.Cluster {
+		err = cmp.Or(recordRecovery(ctx, store, folder, s), err)
 	}
 	switch {
 	case err != nil && r.Path != "" && isMissing(r.Path) && b.HasOwned():

@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/internal/membership"
 	"ferryman/agent/rpc"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
@@ -33,8 +34,6 @@ type Survivor struct {
 	// Peers has the members that respond to this one, with the leader that each reports, if any.
 	Peers    map[string]string `json:"peers,omitempty"`
 	RollCall RollCall          `json:"rollCall"`
-	// Revoked are the operators' keys that only the api-server knows to be revoked.
-	Revoked []model.OperatorKey `json:"revoked,omitempty"`
 }
 
 // RecoveryOrder makes an agent rebuild the cluster from its own Raft log.
@@ -46,8 +45,8 @@ type RecoveryOrder struct {
 	Term  uint64 `json:"logTerm"`
 	Index uint64 `json:"logIndex"`
 	// Keep are the other survivors. None may have a newer log.
-	Keep   []model.NodeID      `json:"keep,omitempty"`
-	Revoke []model.OperatorKey `json:"revoke,omitempty"`
+	Keep []model.NodeID `json:"keep,omitempty"`
+	recovery.Missed
 }
 
 // orderedRecovery is the reason for an exit after which the Raft data are rebuilt.
@@ -61,9 +60,6 @@ func (orderedRecovery) Unwrap() error { return ErrRestart }
 
 func (n *node) surveyForRecovery(ctx context.Context, _ string, _ []byte) (_ any, err error) {
 	s := Survivor{Servers: n.group.Raft.Configuration(), Peers: map[string]string{}}
-	if s.Revoked, err = n.remote.MissedRevocations(ctx); err != nil {
-		return nil, err
-	}
 	asking, cancel := context.WithTimeout(ctx, peerPatience)
 	defer cancel()
 	var calls sync.WaitGroup
@@ -118,7 +114,7 @@ func (a *Agent) recoverAsOrdered(o orderedRecovery) error {
 	if r.Past.Term != o.Term || r.Past.Index != o.Index {
 		return errors.New("a Raft leader has reached this node since the operator examined it")
 	}
-	r.Keep, r.Revoke = o.Keep, o.Revoke
+	r.Keep, r.Missed = o.Keep, o.Missed
 	copied, err := r.Apply(o.by)
 	if err == nil {
 		a.deps.Log.Warn("rebuilt the cluster from this node", "by", o.by, "previous_state", copied)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"ferryman/agent/state/recovery"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/nativebackup"
 	"ferryman/internal/backupstore"
@@ -19,10 +20,6 @@ import (
 // name. Only changes count, so the hosts' clocks need not agree.
 
 const (
-	// Silence is how long a host must have given no sign of life before a recovery may leave it
-	// out. It exceeds checkEvery, and the interval of an idle leader's reports.
-	Silence = 40 * time.Second
-
 	listenEvery = 3 * time.Second
 	answerAfter = 20 * time.Second
 )
@@ -33,7 +30,7 @@ type RollCall struct {
 	Problem string `json:"problem,omitempty"`
 	// Lasted is how long it has watched.
 	Lasted time.Duration `json:"lasted"`
-	// Running are the hosts that have renewed the heartbeat within Silence.
+	// Running are the hosts that have renewed the heartbeat within recovery.Silence.
 	Running []string `json:"running,omitempty"`
 }
 
@@ -62,7 +59,7 @@ func (k *heartbeatKeeper) RollCall() (r RollCall) {
 }
 
 func (c *rollCall) running() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.heard)), func(name string) bool { return c.read.Sub(c.heard[name]) >= Silence })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.heard)), func(name string) bool { return c.read.Sub(c.heard[name]) >= recovery.Silence })
 }
 
 // callRoll holds a roll call whenever the node has no Raft leader, until ctx is done.

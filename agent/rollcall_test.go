@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"ferryman/agent/state/recovery"
 )
 
 // The survivor's own renewals keep the heartbeat recent, so without a roll call no other node
@@ -19,7 +21,7 @@ func TestRollCallFindsAPartitionedHost(t *testing.T) {
 		var call rollCall
 		watch := func(want []string, running ...func()) {
 			t.Helper()
-			for passed := time.Duration(0); passed <= Silence+listenEvery; passed += listenEvery {
+			for passed := time.Duration(0); passed <= recovery.Silence+listenEvery; passed += listenEvery {
 				time.Sleep(listenEvery)
 				for _, beat := range running {
 					if passed%checkEvery == 0 {

@@ -12,6 +12,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/guard"
 	"ferryman/agent/internal/lifecycle"
+	"ferryman/agent/internal/membership"
 	"ferryman/agent/plan"
 	"ferryman/agent/telemetry"
 	"ferryman/model"
@@ -73,11 +74,12 @@ func (n *node) run(ctx context.Context) error {
 		stopServers()
 		return err
 	}
-	contacts := n.joiner.Contacts.Members // before the joiner runs
+	informants := membership.Informants{Contacts: n.joiner.Contacts.Members, // before the joiner runs
+		Server: n.remote.API, Repositories: n.heartbeat.FindRecovery, Report: controlAPI{n}.Report}
 	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader, n.lease.ReportFailedRenewals,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
 		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.pooler.Run, n.heartbeat.Run, n.watchNames, n.watchHost,
-		func(ctx context.Context) { n.removal.Run(ctx, n.joiner, contacts, n.remote.API) },
+		func(ctx context.Context) { n.removal.Run(ctx, n.joiner, informants) },
 		func(ctx context.Context) { n.keepEscrow(ctx, false) }, func(ctx context.Context) { n.keepEscrow(ctx, true) },
 		n.secrets.Run, n.sponsorHosts, n.remote.Run, n.remote.ReportLeaderless, n.exitBesideOldAgents, n.recordWritesSeen)
 	stopLeading := startAll(n.lead)

@@ -41,7 +41,7 @@ func (n *node) newSecretsKeeper() *secrets.Rotator {
 			return svc
 		},
 	}
-	r := &secrets.Rotator{Keeper: keeper, Needs: builtin.UsesRepository, TestS3Key: n.testS3Key,
+	r := &secrets.Rotator{Keeper: keeper, Needs: builtin.UsesRepository, TestS3Key: n.testS3Key, Escrowed: n.escrowedPassword,
 		SetPassword: func(password string) error { return database.SetPassword(db, password) }}
 	for _, svc := range n.services {
 		if e, ok := svc.Engine.(interface{ ActivatePassword(context.Context) error }); ok {

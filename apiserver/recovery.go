@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/source"
+	"ferryman/agent/state/recovery"
 	"ferryman/apiserver/fleetstore"
 	"ferryman/model"
 )
@@ -29,18 +30,28 @@ func (c *cluster) noteRecovery(old *received, s model.State) {
 				next.Removed = append(next.Removed, id)
 			}
 		}
+		// An operator who could not see the majority must not be able to stop it. The server's own
+		// clock decides whether it still reports.
+		if s.Recovered.At.After(before.State.RecoveredAt()) && before.Time.After(next.At) &&
+			time.Since(old.summary.Reported) < recovery.Silence {
+			verdict := recovery.Judge(recovery.Evidence{Past: &recovery.Past{At: next.At, Excludes: true},
+				Signs: recovery.SignsOfQuorum(before.State, before.View.Since, next.At)})
+			if !verdict.Stands() {
+				c.log.Error("split brain: a recovery has created a second cluster; neither will be stopped", "why", verdict.Refusal)
+				next.Removed = nil
+			}
+		}
 	}
 	c.registry.store.PutRecovery(c.key, next)
 	c.recovery.Store(&next)
 }
 
 // rejectRemoved responds and returns true if the request is from a node that a recovery removed.
-// A node that knows of that recovery, or of a later one, is never rejected: it may be a survivor
-// that the lost majority had given up.
 func (c *cluster) rejectRemoved(w http.ResponseWriter, r *http.Request) bool {
 	id, recovered := source.ParseNode(r.Header)
 	latest := c.recovery.Load()
-	if id == "" || !latest.At.After(recovered) || !slices.Contains(latest.Removed, id) {
+	past := recovery.Past{At: latest.At, Excludes: slices.Contains(latest.Removed, id), Known: recovered}
+	if !recovery.Judge(recovery.Evidence{Past: &past}).Stands() {
 		return false
 	}
 	w.Header().Set(source.HeaderRemoved, string(id))

@@ -34,6 +34,7 @@ func TestNodesThatARecoveryRemovedAreRejected(t *testing.T) {
 
 	// The majority gives up the partitioned node s, and adds c, of which s never learns.
 	old := healthy()
+	old.Time = at.Add(-time.Minute)
 	old.State.Departed = []model.NodeID{"s"}
 	old.State.Members["c"] = model.Member{ID: "c", Name: "n4"}
 	s.report("orders", old)
@@ -82,5 +83,36 @@ func TestNodesThatARecoveryRemovedAreRejected(t *testing.T) {
 	s.report("orders", recovered)
 	if !s.isRemoved(ask, "a", never) {
 		t.Error("a restored server has not learned of the recovery from a report")
+	}
+}
+
+func TestRecoveryBehindAPartitionDoesNotStopTheMajority(t *testing.T) {
+	t.Parallel()
+	at := time.Now().Add(-time.Minute)
+	for since, want := range map[time.Time]bool{at.Add(-time.Hour): false, at.Add(time.Second): true} {
+		s := newSite(t, "orders")
+		s.start(s.fleetConfig())
+		old, recovered := healthy(), healthy()
+		old.View.Since = since
+		s.report("orders", old)
+		recovered.View.Term, recovered.State.Recovered = 1_000_000, &model.Recovery{At: at, Node: "s"}
+		recovered.State.Members = map[model.NodeID]model.Member{"s": {ID: "s", Name: "n3"}}
+		recovered.State.Departed = []model.NodeID{"a", "b"}
+		s.report("orders", recovered)
+		s.report("orders", recovered)
+		if got := s.isRemoved([2]string{"HEAD", source.PathStatus}, "a", time.Time{}); got != want {
+			t.Errorf("with a leader since %s after the recovery: removed is %t", since.Sub(at), got)
+		}
+	}
+}
+
+func TestLastReportNamesTheMembersWithoutALeader(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders")
+	s.start(s.fleetConfig())
+	s.report("orders", healthy())
+	s.expect(204, "POST /clusters/orders"+remote.PathLeaderless, "orders-secret", s.json(remote.Leaderless{Cluster: "c-1", Node: "n2"}))
+	if got := s.do("GET /clusters/orders/status", "orders-secret", "").Header().Get(source.HeaderLeaderless); got != "n2" {
+		t.Errorf("got %q", got)
 	}
 }

@@ -93,6 +93,12 @@ func (s *Server) getStatus(w http.ResponseWriter, r *http.Request, c *cluster) {
 	}
 	w.Header().Set(source.HeaderDesiredFile, c.document.describe().Header())
 	last := c.last.Load()
+	problems, _ := c.withoutLeader(last, time.Now())
+	for _, p := range problems {
+		if p.Node != "" {
+			w.Header().Add(source.HeaderLeaderless, p.Node)
+		}
+	}
 	if !reserve(w, r, last.size) {
 		return
 	}

@@ -84,7 +84,8 @@ func endMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node) {
 
 // rotateKeys advances a rotation of the members' keys.
 func rotateKeys(c *facts.Cluster, p *proposal) {
-	if c.State.Renewal == nil {
+	// After a recovery from a saved state, the only node has yet to join.
+	if c.State.Renewal == nil || firstNode(c.Nodes, func(n upgrade.Node) bool { return !n.Member.Lost }) == nil {
 		return
 	}
 	// A member that restarts without the new keys on disk would reject the nodes that use them.

@@ -1,8 +1,10 @@
 package source
 
 import (
+	"context"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"ferryman/model"
@@ -15,6 +17,9 @@ const (
 	// HeaderRemoved has the ID of a node whose request is rejected because a recovery removed it.
 	// The status alone is no proof, because a proxy may send it too.
 	HeaderRemoved = "Ferryman-Removed"
+	// HeaderLeaderless accompanies the last report, once for each member that reports having no
+	// Raft leader.
+	HeaderLeaderless = "Ferryman-Leaderless"
 )
 
 // Member is the node on whose behalf a client sends requests.
@@ -46,4 +51,13 @@ func ParseNode(h http.Header) (id model.NodeID, recovered time.Time) {
 		return "", time.Time{}
 	}
 	return model.NodeID(values.Get("id")), recovered
+}
+
+// Leaderless returns the names of the members that currently report having no Raft leader.
+func (c *Client) Leaderless(ctx context.Context) (names []string, _ error) {
+	got, err := c.connection.do(ctx, http.MethodHead, c.connection.base.JoinPath(PathStatus), nil, nil, 0, 0)
+	for _, value := range got.header.Values(HeaderLeaderless) {
+		names = append(names, strings.Fields(strings.ReplaceAll(value, ",", " "))...) // a proxy may join them
+	}
+	return names, err
 }

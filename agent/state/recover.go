@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/state/internal/txn"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
@@ -17,7 +18,10 @@ type Recovery struct {
 	At   time.Time
 	// Keep are other members that stay.
 	Keep   []model.NodeID
-	Revoke []model.OperatorKey
+	Missed recovery.Missed
+	// ClusterKey replaces the key for commands from outside. No report shows whether the survivors
+	// have missed a rotation of that key.
+	ClusterKey string
 }
 
 // Recover removes all members but the survivors, after the others were permanently lost. They
@@ -53,7 +57,6 @@ func keepOnly(tx *txn.Tx, r Recovery) error {
 		"%s rebuilt the cluster from %s with `ferryman recover`; any writes and changes that reached only "+
 			"the other nodes are MISSING", by, from)
 	tx.State.Failovers = nil // the operator wants a primary, so earlier failovers must not delay it
-	tx.State.Remote.Revoked = slices.Concat(tx.State.Remote.Revoked, r.Revoke)
 	tx.State.Recovered = &model.Recovery{At: tx.At, By: by, Node: node}
 	for _, id := range slices.Sorted(maps.Keys(tx.State.Members)) {
 		m := tx.State.Members[id]
@@ -74,5 +77,46 @@ func keepOnly(tx *txn.Tx, r Recovery) error {
 		m.Want, m.Maintenance, m.Lost, m.KeptForCommits, m.Why = model.WantActive, nil, false, false, ""
 		tx.State.Members[node] = m
 	}
-	return nil
+	repeatRevocations(tx, r.Missed)
+	return repeatRotations(tx, r)
+}
+
+func repeatRevocations(tx *txn.Tx, m recovery.Missed) {
+	s := &tx.State
+	s.Remote.Revoked = slices.Concat(s.Remote.Revoked, m.Operators)
+	s.Outcasts = slices.Concat(s.Outcasts, m.Nodes)
+	for _, fingerprint := range m.Closed {
+		retireCA(tx, fingerprint)
+	}
+	if len(m.Nodes) > 0 {
+		s.Tokens = nil // as in revokeMember
+	}
+	s.Admitted = slices.DeleteFunc(slices.Clone(s.Admitted), func(a model.Admission) bool {
+		_, revoked := s.Outcast(a.Name, a.Key)
+		return revoked || slices.Contains(m.OldKeys, a.Key) || len(m.Nodes) > 0 && !a.Until.IsZero()
+	})
+}
+
+// repeatRotations begins the missed rotations again, because their new secrets are lost and the old
+// ones may have been stolen. It uses no record that the last release lacks.
+func repeatRotations(tx *txn.Tx, r Recovery) error {
+	s := &tx.State
+	if r.Missed.Keys && s.Renewal == nil {
+		s.Renewal = &model.Renewal{By: r.By, At: tx.At}
+	}
+	if ca := s.DatabaseCA; ca != nil && (r.Missed.DatabaseCA || ca.Rotating) { // the key of Next may be lost too
+		if err := changeCA(tx, model.Member{}, model.Request{Kind: model.RequestRotateCA}); err != nil {
+			return err
+		}
+	}
+	if s.Format < model.FormatSafeDefaults {
+		return nil
+	}
+	if missed, ok := r.Missed.Secrets[model.SecretPassword]; ok { // see recovery.HasLostSecret
+		s.Rotations = txn.Put(maps.Clone(s.Rotations), model.SecretPassword, model.Rotation{ID: missed.ID, Began: tx.At})
+	}
+	if s.Remote.ClusterKey == "" || r.ClusterKey == "" {
+		return nil
+	}
+	return rotateClusterKey(tx, r.ClusterKey)
 }

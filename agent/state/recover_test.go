@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman/agent/state"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
@@ -48,6 +49,34 @@ func TestRecoverRebuildsTheClusterFromOneNode(t *testing.T) {
 	}
 	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna rebuilt the cluster from node n2 alone") {
 		t.Errorf("the event is %q", text)
+	}
+}
+
+func TestRecoverRepeatsWhatTheSurvivorMissed(t *testing.T) {
+	t.Parallel()
+	before := keyed(t)
+	before.Remote.ClusterKey, before.DatabaseCA = "old", &model.DatabaseCA{Current: "ca", Next: "lost", Rotating: true}
+	store := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	if err := store.Restore(backupFile(t, before)); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.Recover(state.Recovery{Node: "id-n2", At: t0, ClusterKey: "new", Missed: recovery.Missed{
+		Nodes: []model.Outcast{{Name: "n3", Keys: []string{"key-n3"}}}, Keys: true, OldKeys: []string{"key-n1"},
+		Closed: []string{"authority"}, Secrets: map[model.Secret]model.Rotation{model.SecretPassword: {ID: "lost"}}}}); err != nil {
+		t.Fatal(err)
+	}
+	s, _ := store.State()
+	_, revoked := s.Outcast("n3", "key-n3")
+	for what, ok := range map[string]bool{
+		"the revocation":    revoked && !s.Admits("n3", "key-n3", t0),
+		"the members' keys": s.Renewal != nil && !s.Admits("n1", "key-n1", t0) && slices.Contains(s.Closed, "authority"),
+		"the cluster's key": s.Remote.ClusterKey == "new" && slices.Contains(s.Remote.FormerKeys, "old"),
+		"the database CA":   s.DatabaseCA.IsWanted(),
+		"the password":      recovery.HasLostSecret(s, model.SecretPassword),
+	} {
+		if !ok {
+			t.Errorf("the recovery has undone %s", what)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@
 //
 //	owner.json                  the only cluster that may write here
 //	heartbeat.json              when that cluster was last known to run
+//	recovery.json               its latest recovery from a loss of quorum
 //	index.json                  copies of the manifests, if there are many; it may be deleted
 //	key.age                     the age identity, encrypted with the user's passphrase
 //	secrets.age                 the database CA and password, encrypted likewise

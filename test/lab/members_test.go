@@ -457,7 +457,7 @@ func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Record
 	if !strings.Contains(out, "raft log term ") || !strings.Contains(out, "nothing was changed") {
 		t.Errorf("recover printed: %s", out)
 	}
-	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")
+	m.run(t, left, asAgent+"ferryman recover --yes --accept lost-writes,split-brain 2>&1; systemctl start ferryman")
 	m.awaitWith(t, harness.Fast, left+" is the writable primary", func(r model.Report) error {
 		if db, _ := harness.StatusOf(t, r, left).Service("db"); harness.PrimaryHost(r) != left || !db.Instance.Writable {
 			return errors.New(harness.EventLog(r))

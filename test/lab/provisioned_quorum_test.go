@@ -48,7 +48,7 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 	r := s.awaitReplaced(t)
 	survivor := harness.Replicas(r)[0]
 	lost := without(s.hosts(t), survivor)
-	s.mustFail(t, "api", "ferryman recover --yes --accept split-brain", "no recovery is needed")
+	s.mustFail(t, "api", "ferryman recover --yes --accept lost-writes,split-brain", "no recovery is needed")
 
 	// The majority revokes a key that the survivor still has, and then reaches only the repository.
 	idle.Store(true) // no command could save rows that the survivor never gets
@@ -64,7 +64,7 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 		return nil
 	})
 	s.lab(t, append([]string{"cut", "api"}, lost...)...)
-	s.mustFail(t, "api", "ferryman recover --yes --accept split-brain", "still renews the heartbeat")
+	s.mustFail(t, "api", "ferryman recover --yes --accept lost-writes,split-brain", "still renews the heartbeat")
 
 	s.lab(t, append([]string{"kill"}, lost...)...)
 	s.lab(t, "heal")
@@ -110,9 +110,9 @@ func (s *provisionedCluster) recoverAndKeep(t *testing.T, lost ...string) {
 		}
 		return nil
 	})
-	s.mustFail(t, "api", command+" --yes", "--accept split-brain")
+	s.mustFail(t, "api", command+" --yes", "--accept lost-writes,split-brain")
 	began := time.Now()
-	s.operate(t, command+" --yes --accept split-brain")
+	s.operate(t, command+" --yes --accept lost-writes,split-brain")
 	s.awaitWrite(t)
 	t.Logf("the application could write %s after `%s`; the events are\n%s", time.Since(began).Round(time.Second), command,
 		s.run(t, "api", "ferryman events | tail -n 30"))

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
@@ -94,7 +94,8 @@ func (c *DuplicateChecker) check(ctx context.Context, suspects []model.Former) s
 		if err != nil || reply.Leads == "" || reply.Cluster != s.Cluster || reply.Recovered.Equal(recovered) {
 			continue
 		}
-		if reply.Left != "" && reply.Recovered.After(recovered) && idleBetween(s, reply.Recovered, r.View.Since) {
+		if recovery.Judge(recovery.Evidence{Past: pastIn(reply, s),
+			Signs: recovery.SignsOfQuorum(s, r.View.Since, reply.Recovered)}).Stands() {
 			c.Log.Warn("the cluster was recovered without this node; stopping the database and exiting",
 				"by", node.Name, "recovered", reply.Recovered)
 			if err := c.Depart(reply.Left); err != nil {
@@ -119,11 +120,9 @@ func hasMemberAt(s model.State, address string) bool {
 	return false
 }
 
-// idleBetween reports whether the cluster recorded no event in the interval, which suggests that it
-// had no quorum.
-func idleBetween(s model.State, from, to time.Time) bool {
-	inside := func(e model.Event) bool { return e.Time.After(from) && e.Time.Before(to) }
-	return to.After(from) && !slices.ContainsFunc(s.Events, inside)
+// pastIn returns the recovery in a reply to AskLeader, for a node with state s.
+func pastIn(reply rpc.JoinReply, s model.State) *recovery.Past {
+	return &recovery.Past{At: reply.Recovered, Excludes: reply.Left != "", Known: s.RecoveredAt()}
 }
 
 func (c *DuplicateChecker) askLeader(ctx context.Context, node model.Former) (rpc.JoinReply, error) {

@@ -23,6 +23,8 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
+	"ferryman/agent/state/recovery"
+	"ferryman/internal/remote"
 	"ferryman/model"
 )
 
@@ -38,10 +40,10 @@ type Recovery struct {
 	State model.State
 	// Anew is set if the state comes from a backup.
 	Anew bool
-	// Keep are other members that stay, because they survive and have no newer log. Revoke are
-	// operators' keys whose revocation the log lacks. The caller may set both.
+	// Keep are other members that stay, because they survive and have no newer log. Missed is what
+	// the log lacks of the cluster's last report. The caller may set both.
 	Keep   []model.NodeID
-	Revoke []model.OperatorKey
+	Missed recovery.Missed
 
 	cfg      config.Config
 	identity *identity.Identity
@@ -187,7 +189,6 @@ func (h *replayStore) Restore(data []byte) error {
 // OtherMember is the current condition of another member.
 type OtherMember struct {
 	model.Member
-	Voter bool
 	// Leads is the leader that this member reports. If it is set, the cluster has quorum.
 	Leads string
 	// Applied is its last applied log index. Err is set if it did not respond.
@@ -207,9 +208,7 @@ func (r *Recovery) Others(ctx context.Context) []OtherMember {
 	var all []OtherMember
 	for _, id := range slices.Sorted(maps.Keys(r.State.Members)) {
 		if m := r.State.Members[id]; id != r.Self && !m.Lost && m.Address != r.cfg.Node.Address {
-			all = append(all, OtherMember{Member: m, Voter: slices.ContainsFunc(r.Past.Servers, func(s cluster.Server) bool {
-				return s.ID == string(id) && s.Suffrage == cluster.Voter
-			})})
+			all = append(all, OtherMember{Member: m})
 		}
 	}
 	self := r.State.Members[r.Self]
@@ -248,7 +247,8 @@ func (r *Recovery) Apply(by string) (copied string, err error) {
 	} else if copied, err = cluster.SetAside(r.cfg.DataDir, now); err != nil {
 		return "", err
 	}
-	if err := r.machine.Recover(state.Recovery{Node: r.Self, By: by, At: now, Keep: r.Keep, Revoke: r.Revoke}); err != nil {
+	if err := r.machine.Recover(state.Recovery{Node: r.Self, By: by, At: now, Keep: r.Keep, Missed: r.Missed,
+		ClusterKey: remote.NewClusterKey()}); err != nil {
 		return copied, err
 	}
 	r.State, _ = r.machine.State()

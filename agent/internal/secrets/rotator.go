@@ -3,6 +3,7 @@ package secrets
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"ferryman/agent/rpc"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
@@ -21,6 +23,8 @@ const (
 	// patience is how long the primary waits for a minority that cannot store the password. No new
 	// host can clone meanwhile, because it gets only the new one.
 	patience = time.Minute
+	// escrowPatience is how long after a recovery an unreadable repository delays a rotation.
+	escrowPatience = 10 * time.Minute
 )
 
 // Rotator replaces secrets that are in use. The Raft log has only the ID of each rotation. Every
@@ -35,6 +39,8 @@ type Rotator struct {
 	Activate func(context.Context) error
 	// TestS3Key returns an error unless the secrets in dir give full access to the repository.
 	TestS3Key func(ctx context.Context, dir string) error
+	// Escrowed returns the password in the backup repository, or "".
+	Escrowed func(context.Context, model.State) (string, error)
 
 	mu sync.Mutex
 	// offered has the secrets whose rotations this host has proposed, which may be committed late.
@@ -110,6 +116,9 @@ func (r *Rotator) follow(ctx context.Context, s model.State, name model.Secret) 
 	holds := model.SecretRequest{Secret: name, ID: rotation.ID}
 	stored, err := r.readRecord()
 	if err == nil && stored.IDs[name] != rotation.ID {
+		if name == model.SecretPassword && recovery.HasLostSecret(s, name) && r.ownOffer(name).ID != rotation.ID {
+			return r.repeat(ctx, s)
+		}
 		err = r.install(ctx, holds, &stored)
 	}
 	if err != nil {
@@ -133,6 +142,27 @@ func (r *Rotator) follow(ctx context.Context, s model.State, name model.Secret) 
 		_ = r.Request(ctx, model.Request{Kind: model.RequestHoldsSecret, Node: string(r.Self), By: r.Name, Secret: holds})
 	}
 	return err
+}
+
+// repeat begins a rotation in place of one whose password a recovery has lost. The previous one may
+// have been stolen, so a random one is used unless the backup repository has the lost one.
+func (r *Rotator) repeat(ctx context.Context, s model.State) error {
+	if s.Primary.Node != r.Self {
+		return nil
+	}
+	current, err := r.Password()
+	if err != nil {
+		return err
+	}
+	password, err := r.Escrowed(ctx, s)
+	if err != nil && time.Since(s.RecoveredAt()) < escrowPatience {
+		return err
+	} else if password == "" || password == current {
+		password = rand.Text() + rand.Text()
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return r.RotateSecret(ctx, rpc.NewSecret{Secret: model.SecretPassword, ID: rand.Text(), Password: password})
 }
 
 // install stores the wanted secret. Its ID is written last, so that a crash only repeats the work.
@@ -168,12 +198,15 @@ func (r *Rotator) installPassword(password string, stored *record) error {
 	return r.SetPassword(password)
 }
 
+func (r *Rotator) ownOffer(name model.Secret) rpc.NewSecret {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.offered[name]
+}
+
 // obtain returns the wanted secret from this host's own offer, or from any holder.
 func (r *Rotator) obtain(ctx context.Context, want model.SecretRequest) (rpc.NewSecret, error) {
-	r.mu.Lock()
-	own := r.offered[want.Secret]
-	r.mu.Unlock()
-	if own.ID == want.ID {
+	if own := r.ownOffer(want.Secret); own.ID == want.ID {
 		return own, nil
 	}
 	failure := errors.New("no other host has it; repeat the command that began the rotation")

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
@@ -104,6 +105,19 @@ func TestHostThatWasDownCatchesUp(t *testing.T) {
 	want := model.SecretRequest{Secret: model.SecretPassword, ID: "b"}
 	if _, err := c.nodes["n3"].call(t.Context(), c.state.Members["n1"], rpc.SecretsRequest{Wanted: want}); err == nil {
 		t.Error("a former password still works for a host that has caught up")
+	}
+}
+
+func TestPrimaryRepeatsARotationThatARecoveryHasLost(t *testing.T) {
+	for escrowed, isRestored := range map[string]bool{"": false, "secret": false, strings.Repeat("a", 16): true} {
+		c := newRotating(t)
+		c.rotators["n1"].Escrowed = func(context.Context, model.State) (string, error) { return escrowed, nil }
+		c.state.Recovered = &model.Recovery{At: time.Now()}
+		c.state.Rotations = map[model.Secret]model.Rotation{model.SecretPassword: {ID: "lost", Holders: []model.NodeID{"gone"}}}
+		if err := c.follow(t, "n1", "n2", "n3", "n1"); err != nil || c.role == "secret" || (c.role == escrowed) != isRestored ||
+			c.passwords["n2"] != c.role {
+			t.Errorf("with %q in the repository: got %v and the password %q", escrowed, err, c.role)
+		}
 	}
 }
 

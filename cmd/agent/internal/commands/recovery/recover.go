@@ -8,7 +8,7 @@ import (
 	"io"
 	"os"
 	"os/user"
-	"strings"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/database"
 	"ferryman/agent/state/ancestry"
+	"ferryman/agent/state/recovery"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/host"
 	"ferryman/model"
@@ -31,12 +32,15 @@ func recoverCommand() *cobra.Command {
 	c := &cobra.Command{Use: "recover",
 		Short: "Rebuild the Raft cluster from its survivors after permanent loss of quorum", Args: cobra.NoArgs,
 		Long: `Rebuild the cluster after a majority of the voters is permanently lost. The command
-shows what survives and what may be lost. Nothing changes unless you confirm or pass
---yes. The database is not modified; to restore it, see "ferryman restore".
+shows what survives and what may be lost. Nothing changes unless you confirm, or pass
+--yes --accept lost-writes,split-brain. The database is not modified; to restore it,
+see "ferryman restore".
 
-From outside, all hosts whose agents answer stay members. The command refuses while
-an absent host reports to the api-server or renews the heartbeat in the backup
-repository. Otherwise a script must pass --accept split-brain. No host is destroyed.
+The command refuses while an absent host reports to the api-server or renews the
+heartbeat in the backup repository, and watches both for 40 seconds. It repeats the
+revocations and rotations that only the absent hosts have seen.
+
+From outside, all hosts whose agents answer stay members. No host is destroyed.
 
 On a node, stop its agent first. Its state is backed up, and it becomes the only
 member. The other hosts must join as new nodes.
@@ -80,20 +84,8 @@ entry, then the most advanced database.`,
 				return err
 			}
 			defer r.Close()
-			others := r.Others(c.Context())
-			if err := writeRecovery(c.OutOrStdout(), r, readPosition(c.Context(), cfg, r.State), others); err != nil {
+			if admitted, err := admitOnNode(c, costs, cfg, r); !admitted {
 				return err
-			}
-			if err := checkRecoveryNeeded(r, others); err != nil {
-				return err
-			}
-			if _, err := fmt.Fprint(c.OutOrStdout(), dataLossWarning); err != nil {
-				return err
-			}
-			if !costs.Yes && !(cli.IsTerminal(c.InOrStdin()) &&
-				cli.Agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
-				cli.Say(c, "nothing was changed; `ferryman recover --yes` makes this host the only member")
-				return nil
 			}
 			copied, err := r.Commit(operatorName())
 			if copied != "" {
@@ -119,40 +111,44 @@ func operatorName() string {
 	return fmt.Sprintf("uid %d", os.Geteuid())
 }
 
-// checkRecoveryNeeded returns an error if the cluster can continue without a recovery, or if
-// another host has a newer Raft log.
-func checkRecoveryNeeded(r *agent.Recovery, others []agent.Other) error {
-	voters, there := 0, 0
-	for _, s := range r.Past.Servers {
-		if s.Suffrage == cluster.Voter {
-			voters++
-			if s.ID == string(r.Self) {
-				there++
-			}
-		}
+// admitOnNode shows what survives, and reports whether r is to be committed.
+func admitOnNode(c *cobra.Command, costs cli.Costs, cfg config.Config, r *agent.Recovery) (admitted bool, _ error) {
+	ctx := c.Context()
+	others := r.Others(ctx)
+	if err := writeRecovery(c.OutOrStdout(), r, readPosition(ctx, cfg, r.State), others); err != nil {
+		return false, err
 	}
-	var answer []string
+	if _, err := fmt.Fprint(c.OutOrStdout(), choiceOfHost); err != nil {
+		return false, err
+	}
+	lookout, err := agent.NewLookout(ctx, cfg, r.State)
+	if err != nil {
+		return false, err
+	}
+	defer lookout.Close()
+	f, admitted, err := admission{cmd: c, costs: costs, shown: findOnNode(r, cfg.Node.Name, others, lookout.Look(ctx)),
+		examine: func() (findings, error) {
+			others := r.Others(ctx) // before the look, whose silence must last until the decision
+			return findOnNode(r, cfg.Node.Name, others, lookout.Look(ctx)), nil
+		},
+	}.decide("Are the other hosts permanently lost, and should this host become the only member?")
+	if admitted {
+		r.Missed = f.missed()
+	}
+	return admitted, err
+}
+
+// findOnNode returns the findings of the node with the given name.
+func findOnNode(r *agent.Recovery, name string, others []agent.Other, seen agent.Sighting) findings {
+	p := &recovery.Proposal{OnNode: true, State: r.State, Voters: voters(r.Past.Servers), Silent: seen.Silent,
+		Survivors: []recovery.Survivor{{ID: r.Self, Name: name, Term: r.Past.Term, Index: r.Past.Index}}}
 	for _, o := range others {
-		switch {
-		case o.Leads != "":
-			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the Raft leader; start "+
-				"the agent here to rejoin", model.ErrRefused, o.Name, o.Leads)
-		case o.Err == nil && o.Applied > r.Past.Index:
-			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
-				model.ErrRefused, o.Name, o.Applied)
-		case o.Err == nil:
-			if o.Voter {
-				there++
-				answer = append(answer, ", "+o.Name)
-			}
+		if o.Err == nil { // a peer does not tell the term of its last entry
+			p.Survivors = append(p.Survivors,
+				recovery.Survivor{ID: o.ID, Name: o.Name, Term: r.Past.Term, Index: o.Applied, Leader: o.Leads})
 		}
 	}
-	if there > voters/2 {
-		return fmt.Errorf("%w: no recovery is needed: a majority of the voters is available "+
-			"(%d of %d: this host%s); start the agent here",
-			model.ErrRefused, there, voters, strings.Join(answer, ""))
-	}
-	return nil
+	return findings{recovery.Evidence{Proposal: p, Signs: seen.Signs}, seen.Last, seen.Problems}
 }
 
 // readPosition describes how far this host's copy of the primary's database goes. It returns "" if
@@ -217,18 +213,23 @@ func writeRecovery(w io.Writer, r *agent.Recovery, position string, others []age
 	return t.Flush()
 }
 
-const dataLossWarning = `
-You may lose changes to the cluster state after that entry (members, desired state, primary),
-and writes that reached only the other hosts. Nodes revoked after it must be revoked again.
+const choiceOfHost = `
 If a surviving host has a higher term, or the same term and a higher entry, recover there
 instead. Among equals, choose the most advanced database. Never recover on more than one host.
 `
 
-func vote(servers []cluster.Server, id string) string {
+func voters(servers []cluster.Server) (ids []model.NodeID) {
 	for _, s := range servers {
-		if s.ID == id && s.Suffrage == cluster.Voter {
-			return "yes"
+		if s.Suffrage == cluster.Voter {
+			ids = append(ids, model.NodeID(s.ID))
 		}
+	}
+	return ids
+}
+
+func vote(servers []cluster.Server, id string) string {
+	if slices.Contains(voters(servers), model.NodeID(id)) {
+		return "yes"
 	}
 	if len(servers) == 0 {
 		return "?" // a backup does not record the Raft configuration

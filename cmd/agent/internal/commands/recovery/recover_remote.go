@@ -12,6 +12,7 @@ import (
 
 	"ferryman/agent"
 	"ferryman/agent/rpc"
+	"ferryman/agent/state/recovery"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/contexts"
 	"ferryman/cmd/agent/internal/support/quickstart"
@@ -21,11 +22,12 @@ import (
 )
 
 const (
-	fromBackups = "restore the backups with `ferryman clusters create NAME --from-backups`"
 	// writesPatience allows for a new host and its base backup, which a synchronous commit needs.
 	writesPatience = 30 * time.Minute
 	// remedyPatience keeps back the remedies of waits that end by themselves after a restart.
 	remedyPatience = 10 * time.Second
+	// formatRepeats is the state format of the first agents that know all of recovery.Missed.
+	formatRepeats = 8
 )
 
 // remoteRecovery is one run of `ferryman recover` from outside.
@@ -39,7 +41,7 @@ type remoteRecovery struct {
 func (r *remoteRecovery) run() error {
 	local, err := r.console.Local(r.cmd)
 	if cli.ExitCode(err) == cli.ExitUnreachable {
-		return cli.Exitf(cli.ExitUnreachable, "%w; only if no host survives, %s", err, fromBackups)
+		return cli.Exitf(cli.ExitUnreachable, "%w; only if no host survives, %s", err, recovery.FromBackups)
 	} else if err != nil {
 		return err
 	}
@@ -50,28 +52,22 @@ func (r *remoteRecovery) run() error {
 	if err != nil {
 		return err
 	}
-	s, err := r.awaitSilence(first, first)
+	s := first
+	shown, err := s.findings(first, r.console.Node)
 	if err != nil {
 		return err
 	}
-	if !r.costs.Yes && !cli.IsTerminal(r.cmd.InOrStdin()) {
-		cli.Say(r.cmd, "nothing was changed; `ferryman recover --yes --accept split-brain` continues without %s",
-			strings.Join(s.absent(), ", "))
-		return nil
-	}
-	if err := r.confirm(s); err != nil {
+	f, admitted, err := admission{cmd: r.cmd, costs: r.costs, shown: shown, examine: func() (_ findings, err error) {
+		if s, err = r.takeSurvey(s.survivors[0].State); err != nil {
+			return findings{}, err
+		}
+		return s.findings(first, r.console.Node)
+	}}.decide("Are these hosts permanently lost, and should the cluster continue without them?")
+	if !admitted {
 		return err
 	}
-	if !r.costs.Yes { // the operator may have taken long
-		if s, err = r.takeSurvey(local.State); err == nil {
-			s, err = r.awaitSilence(s, first)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	chosen, err := r.order(s)
-	if err != nil {
+	chosen, _ := s.find(f.Proposal.Survivors[0].Name)
+	if err := r.order(s, chosen, f.missed()); err != nil {
 		return err
 	}
 	if err := r.awaitRestart(chosen); err != nil {
@@ -79,66 +75,21 @@ func (r *remoteRecovery) run() error {
 	}
 	cli.Say(r.cmd, "the cluster was rebuilt from %s; the hosts %s are kept, because they may have the only copy "+
 		"of some writes", chosen.Status.Name, strings.Join(s.absent(), ", "))
-	err = r.console.With(r.cmd, r.awaitWrites)
-	for _, text := range s.lostRotations() {
-		cli.Say(r.cmd, "warning: %s", text)
+	if chosen.Status.Format < formatRepeats {
+		cli.Say(r.cmd, "warning: the agent on %s is too old to repeat rotations and the revocations of nodes; repeat "+
+			"recent ones yourself", chosen.Status.Name)
 	}
-	return err
+	return r.console.With(r.cmd, r.awaitWrites)
 }
 
-// awaitSilence repeats the survey s until the absent hosts have been silent for long enough. They
-// must be those that the operator was shown.
-func (r *remoteRecovery) awaitSilence(s, shown survey) (_ survey, err error) {
-	for ; err == nil; s, err = r.takeSurvey(s.survivors[0].State) {
-		if err := s.check(shown); err != nil {
-			return s, err
-		} else if !slices.Equal(s.absent(), shown.absent()) {
-			return s, fmt.Errorf("%w: the set of surviving hosts has changed; repeat the command", model.ErrRefused)
-		} else if s.remaining() == 0 {
-			return s, nil
-		}
-		cli.Say(r.cmd, "waiting %s for a report or a heartbeat of the absent hosts", s.remaining().Round(time.Second))
-		wait.Sleep(r.cmd.Context(), s.remaining())
-	}
-	return s, err
-}
-
-// confirm asks for the same consent as on a node, and for that to split brain, because nobody has
-// been to the hosts.
-func (r *remoteRecovery) confirm(s survey) error {
-	absent := strings.Join(s.absent(), ", ")
-	if _, ok := s.watched(); !ok {
-		v := s.survivors[0]
-		cli.Say(r.cmd, "warning: no survivor can check the heartbeat in the backup repository (%s: %s)",
-			v.Status.Name, render.PrintableLine(v.RollCall.Problem))
-	}
-	cli.Say(r.cmd, "warning: writes and cluster changes that reached only %s will be lost, even if they were "+
-		"acknowledged; nodes that were revoked last may have to be revoked again", absent)
-	for _, key := range s.survivors[0].Revoked {
-		cli.Say(r.cmd, "the key of %s will be revoked, as in the cluster's last report", key.Signer())
-	}
-	for _, text := range s.lostRotations() {
-		cli.Say(r.cmd, "warning: %s", text)
-	}
-	cost := model.Cost{Kind: model.CostSplitBrain, Message: "if " + absent + " are only partitioned, they can " +
-		"accept writes as a second cluster; power them off first"}
-	return r.costs.ConfirmCosts(r.cmd, []model.Cost{cost},
-		cli.Prompt{Always: true, Question: "Are these hosts permanently lost, and should the cluster continue without them?"})
-}
-
-// order has the survivor with the newest Raft log rebuild the cluster. The others stay members, so
-// that a failover can choose the most advanced database.
-func (r *remoteRecovery) order(s survey) (agent.Survivor, error) {
-	newest := s.survivors[0]
-	chosen, ok := s.find(cmp.Or(r.console.Node, newest.Status.Name))
-	if !ok || compareLogs(chosen, newest) < 0 {
-		return chosen, fmt.Errorf("%w: %s has the newest Raft log; omit --on", model.ErrRefused, newest.Status.Name)
-	}
-	o := agent.RecoveryOrder{BootID: chosen.Status.BootID, Term: chosen.Term, Index: chosen.Index, Revoke: newest.Revoked}
+// order has one survivor rebuild the cluster. The others stay members, so that a failover can
+// choose the most advanced database.
+func (r *remoteRecovery) order(s survey, chosen agent.Survivor, missed recovery.Missed) error {
+	o := agent.RecoveryOrder{BootID: chosen.Status.BootID, Term: chosen.Term, Index: chosen.Index, Missed: missed}
 	for _, v := range s.survivors {
 		o.Keep = append(o.Keep, v.Status.ID)
 	}
-	return chosen, cli.ExplainServer(r.callOn(chosen.Status.Name, r.console.Timeout, agent.MethodRecover, o, nil))
+	return cli.ExplainServer(r.callOn(chosen.Status.Name, r.console.Timeout, agent.MethodRecover, o, nil))
 }
 
 // awaitRestart waits until the chosen agent runs again, and checks that it has done the recovery.

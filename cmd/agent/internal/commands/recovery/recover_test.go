@@ -8,10 +8,11 @@ import (
 
 	"ferryman/agent"
 	"ferryman/agent/cluster"
+	"ferryman/agent/state/recovery"
 	"ferryman/model"
 )
 
-func TestCheckRecoveryNeeded(t *testing.T) {
+func TestRecoveryOnNodeIsJudged(t *testing.T) {
 	t.Parallel()
 	of := func(voters ...string) *agent.Recovery {
 		r := &agent.Recovery{Self: "n1", Past: cluster.Past{Index: 40, Term: 3}, State: model.State{Cluster: "orders-1a2b", Members: map[model.NodeID]model.Member{"n1": {ID: "n1", Name: "n1"}},
@@ -22,7 +23,7 @@ func TestCheckRecoveryNeeded(t *testing.T) {
 		return r
 	}
 	other := func(name string, applied uint64, err error) agent.Other {
-		return agent.Other{ID: model.NodeID(name), Name: name, Voter: true, Applied: applied, Err: err}
+		return agent.Other{ID: model.NodeID(name), Name: name, Applied: applied, Err: err}
 	}
 	gone := errors.New("connection refused")
 	leads := other("n2", 0, nil)
@@ -35,9 +36,9 @@ func TestCheckRecoveryNeeded(t *testing.T) {
 		shows  string
 	}{
 		{"both other voters are unreachable", of("n1", "n2", "n3"), []agent.Other{other("n2", 0, gone), other("n3", 0, gone)}, "", "n2               yes   unreachable"},
-		{"two of three voters are reachable", of("n1", "n2", "n3"), []agent.Other{other("n2", 40, nil), other("n3", 0, gone)}, "a majority of the voters is available (2 of 3: this host, n2);", "n2               yes   reachable, has no leader"},
+		{"two of three voters are reachable", of("n1", "n2", "n3"), []agent.Other{other("n2", 40, nil), other("n3", 0, gone)}, "a majority of the voters is available (2 of 3: n1, n2);", "n2               yes   reachable, has no leader"},
 		{"two of five voters are reachable", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 40, nil)}, "", "raft log term 3, entry 40"},
-		{"reachable peer has a newer Raft log", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 41, nil)}, "n2 has a newer Raft log than this host (entry 41)", "primary  n1 (epoch 2), as last known to n1"},
+		{"reachable peer has a newer Raft log", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 41, nil)}, "n2 has a newer Raft log than n1 (entry 41)", "primary  n1 (epoch 2), as last known to n1"},
 		{"peer reports a leader", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{leads}, "n2 reports that n3 is the Raft leader", "n2               yes   reports n3 as the leader"},
 		{"single-node cluster", of("n1"), nil, "a majority of the voters is available (1 of 1", "n1               yes   this host"},
 		{"the database's position is shown", of("n1", "n2", "n3"), nil, "", "database LSN 0/1\n"},
@@ -45,7 +46,7 @@ func TestCheckRecoveryNeeded(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			err := checkRecoveryNeeded(test.r, test.others)
+			err := recovery.Judge(findOnNode(test.r, "n1", test.others, agent.Sighting{}).Evidence).Refusal
 			if (err != nil) != (test.want != "") || err != nil && (!errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), test.want)) {
 				t.Errorf("got %v, want %q", err, test.want)
 			}

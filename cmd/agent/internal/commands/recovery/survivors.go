@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"ferryman/agent"
-	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
+	"ferryman/agent/state/recovery"
 	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
@@ -106,117 +106,54 @@ func (s survey) absent() (names []string) {
 	return names
 }
 
-// check returns a refusal if the cluster needs no recovery, or if an absent host is running. first
-// is the command's first survey.
-func (s survey) check(first survey) error {
-	refuse := func(format string, args ...any) error {
-		return fmt.Errorf("%w: %s", model.ErrRefused, render.PrintableLine(fmt.Sprintf(format, args...)))
+// findings returns what s shows about a recovery on the named survivor, or else on the one with the
+// newest log. first is the command's first survey.
+func (s survey) findings(first survey, on string) (f findings, _ error) {
+	chosen, ok := s.find(cmp.Or(on, s.survivors[0].Status.Name))
+	if !ok {
+		return f, fmt.Errorf("%w: %s has not answered; omit --on", model.ErrRefused, on)
 	}
-	running := func(name, evidence string) error {
-		return refuse("%s %s, so the absent hosts may be a partitioned majority, and a recovery would cause "+
-			"split brain; repair the network, or power them off and try again in %s", name, evidence, agent.Silence)
-	}
+	p := &recovery.Proposal{State: chosen.State, Voters: voters(chosen.Servers),
+		Silent: s.server.Time.Sub(s.server.Summary.Reported)}
+	var watched []time.Duration
 	for _, v := range s.survivors {
-		leader := cmp.Or(v.Leader.Name, cmp.Or(slices.Collect(maps.Values(v.Peers))...))
-		if leader != "" {
-			return refuse("no recovery is needed: %s is the Raft leader; see `ferryman status`", leader)
+		at := len(p.Survivors)
+		if v.Status.Name == chosen.Status.Name {
+			at = 0
 		}
-	}
-	voters, there, hasData := 0, 0, false
-	for _, server := range s.survivors[0].Servers {
-		if server.Suffrage == cluster.Voter {
-			voters++
-		}
-	}
-	for _, v := range s.survivors {
-		if vote(s.survivors[0].Servers, string(v.Status.ID)) == "yes" {
-			there++
-		}
-		hasData = hasData || len(v.Status.Services) > 0
+		p.Survivors = slices.Insert(p.Survivors, at, recovery.Survivor{ID: v.Status.ID, Name: v.Status.Name,
+			Term: v.Term, Index: v.Index, HasDatabase: len(v.Status.Services) > 0,
+			Leader: cmp.Or(v.Leader.Name, cmp.Or(slices.Collect(maps.Values(v.Peers))...))})
 		for _, name := range slices.Sorted(maps.Keys(v.Peers)) {
-			if _, survives := s.find(name); !survives {
-				return running(name, "does not answer through the api-server, but responds to "+v.Status.Name)
-			}
+			f.Signs = append(f.Signs,
+				recovery.Sign{Node: name, Fact: "does not answer through the api-server, but responds to " + v.Status.Name})
 		}
 		for _, name := range v.RollCall.Running {
-			if _, survives := s.find(name); !survives {
-				return running(name, "still renews the heartbeat in the backup repository")
-			}
+			f.Signs = append(f.Signs, recovery.RenewsHeartbeat(name))
 		}
-	}
-	for _, p := range s.server.Summary.Problems {
-		if _, survives := s.find(p.Node); p.Code == "no-leader" && !survives {
-			return running(p.Node, "still reports to the api-server")
-		}
-	}
-	switch {
-	case s.server.Summary.Reported.After(first.server.Summary.Reported):
-		return running(s.server.Summary.Leader, "still reports to the api-server as the Raft leader")
-	case there > voters/2:
-		return refuse("no recovery is needed: a majority of the voters is running (%d of %d); wait for their "+
-			"election, or repair the network between them", there, voters)
-	case !hasData:
-		return refuse("no surviving host has a database; bring one back, or %s", fromBackups)
-	case s.lostGroup() != "":
-		return refuse("no surviving host has the data of node group %s; bring one back, or %s", s.lostGroup(), fromBackups)
-	}
-	return nil
-}
-
-// lostRotations describes the rotations in the cluster's last report that no survivor has followed,
-// each with its remedy. The new secrets were only on the absent hosts.
-func (s survey) lostRotations() (texts []string) {
-	var last model.Report
-	own := s.survivors[0].State
-	if json.Unmarshal(s.server.Report, &last) != nil || last.State.Cluster != own.Cluster {
-		return nil
-	}
-	for secret, remedy := range map[model.Secret]string{
-		model.SecretPassword: "run `ferryman rotate password --password-file FILE` with your current password",
-		model.SecretS3Key:    "repeat `ferryman backups enable` with your current key",
-	} {
-		rotation := last.State.Rotations[secret]
-		isHeld := slices.ContainsFunc(s.survivors, func(v agent.Survivor) bool { return rotation.IsHeldBy(v.Status.ID) })
-		if rotation.ID != "" && !isHeld && !own.Rotations[secret].Began.After(rotation.Began) {
-			texts = append(texts, fmt.Sprintf("no survivor has the %s that was set at %s, so the recovered cluster uses the "+
-				"previous one; once it accepts writes, %s", secret, rotation.Began.UTC().Format(time.DateTime+" MST"), remedy))
-		}
-	}
-	slices.Sort(texts)
-	return texts
-}
-
-// lostGroup returns a node group with data that has no survivor, or "".
-func (s survey) lostGroup() string {
-	t := cmp.Or(s.survivors[0].State.Topology, &model.Topology{})
-	for _, p := range t.Services {
-		if p.Group != "" && t.GroupExists(p.Group) && !slices.ContainsFunc(t.Services, func(o model.Placement) bool {
-			_, survives := s.find(o.Host)
-			return o.Group == p.Group && o.Runs() && survives
-		}) {
-			return p.Group
-		}
-	}
-	return ""
-}
-
-// remaining returns how much longer the absent hosts must stay silent.
-func (s survey) remaining() time.Duration {
-	quiet := s.server.Time.Sub(s.server.Summary.Reported)
-	if watched, ok := s.watched(); ok {
-		quiet = min(quiet, watched)
-	}
-	return max(0, agent.Silence-quiet)
-}
-
-// watched returns for how long a survivor has watched the repository's heartbeat, if any can.
-func (s survey) watched() (longest time.Duration, ok bool) {
-	for _, v := range s.survivors {
 		if v.RollCall.Problem == "" {
-			longest, ok = max(longest, v.RollCall.Lasted), true
+			watched = append(watched, v.RollCall.Lasted)
 		}
 	}
-	return longest, ok
+	if len(watched) > 0 {
+		p.Silent = min(p.Silent, slices.Max(watched))
+	} else {
+		f.problems = []string{fmt.Sprintf("no survivor can check the heartbeat in the backup repository (%s: %s)",
+			chosen.Status.Name, chosen.RollCall.Problem)}
+	}
+	for _, problem := range s.server.Summary.Problems {
+		if problem.Code == "no-leader" {
+			f.Signs = append(f.Signs, recovery.Reports(problem.Node))
+		}
+	}
+	if s.server.Summary.Reported.After(first.server.Summary.Reported) {
+		f.Signs = append(f.Signs, recovery.LeaderReports(s.server.Summary.Leader))
+	}
+	if json.Unmarshal(s.server.Report, &f.last) != nil { // there is none, of which the operator is warned
+		f.last = model.Report{}
+	}
+	f.Proposal = p
+	return f, nil
 }
 
 func (s survey) write(w io.Writer) error {

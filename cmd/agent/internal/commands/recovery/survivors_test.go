@@ -1,7 +1,7 @@
 package recovery
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,6 +9,7 @@ import (
 
 	"ferryman/agent"
 	"ferryman/agent/cluster"
+	"ferryman/agent/state/recovery"
 	"ferryman/apiserver/fleet"
 	"ferryman/model"
 )
@@ -28,12 +29,12 @@ func TestRemoteRecoveryIsRefused(t *testing.T) {
 		"n2 is the Raft leader":          func(_ *survey, v *agent.Survivor) { v.Peers = map[string]string{"n3": "n2"} },
 		"but responds to n1":             func(_ *survey, v *agent.Survivor) { v.Peers = map[string]string{"n3": ""} },
 		"n3 still renews the heartbeat":  func(_ *survey, v *agent.Survivor) { v.RollCall.Running = []string{"n3"} },
-		"as the Raft leader":             func(s *survey, _ *agent.Survivor) { s.server.Summary.Reported = time.Now() },
+		"the Raft leader ":               func(s *survey, _ *agent.Survivor) { s.server.Summary.Reported = time.Now() },
 		"no surviving host has a databa": func(_ *survey, v *agent.Survivor) { v.Status.Services = nil },
 		"n2 still reports": func(s *survey, _ *agent.Survivor) {
 			s.server.Summary.Problems = []fleet.Problem{{Code: "no-leader", Node: "n2"}}
 		},
-		"(2 of 3)": func(s *survey, v *agent.Survivor) {
+		"(2 of 3: n1, n2)": func(s *survey, v *agent.Survivor) {
 			second := *v
 			second.Status.ID, second.Status.Name = "n2", "n2"
 			s.survivors = append(s.survivors, second)
@@ -45,22 +46,9 @@ func TestRemoteRecoveryIsRefused(t *testing.T) {
 	} {
 		s := alone()
 		change(&s, &s.survivors[0])
-		if err := s.check(alone()); !strings.Contains(fmt.Sprint(err), want) {
+		f, err := s.findings(alone(), "")
+		if err = cmp.Or(err, recovery.Judge(f.Evidence).Refusal); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)
-		}
-	}
-}
-
-func TestRecoveryNamesTheRotationsThatItUndoes(t *testing.T) {
-	t.Parallel()
-	var v agent.Survivor
-	v.Status.ID = "n1"
-	for holder, want := range map[model.NodeID]bool{"n1": false, "n2": true} {
-		report, _ := json.Marshal(model.Report{State: model.State{Rotations: map[model.Secret]model.Rotation{
-			model.SecretPassword: {ID: "new", Began: time.Now(), Holders: []model.NodeID{holder}}}}})
-		got := survey{survivors: []agent.Survivor{v}, server: fleet.Cluster{Report: report}}.lostRotations()
-		if len(got) > 1 || strings.Contains(fmt.Sprint(got), "rotate password --password-file") != want {
-			t.Errorf("with the password on %s: got %q", holder, got)
 		}
 	}
 }
