@@ -162,15 +162,8 @@ func (w *world) drillAgentStops() {
 	w.runFor(45 * time.Second)
 	w.settle()
 	hold := []model.RequestKind{"", model.RequestFreeze, model.RequestUnmanage}[w.rng.IntN(3)]
-	if w.counts[fmt.Sprintf("stops of agents under hold %q", hold)]++; hold != "" {
-		w.await("the hold", func() bool {
-			held := w.state.Frozen != nil || w.state.Unmanaged != nil
-			if !held {
-				w.request(model.Request{Kind: hold})
-			}
-			return held
-		})
-	}
+	w.counts[fmt.Sprintf("stops of agents under hold %q", hold)]++
+	w.impose(hold)
 	stopped := w.someMembers()
 	for _, n := range stopped {
 		w.stopAgent(n, time.Hour, 0)
@@ -192,6 +185,20 @@ func (w *world) drillAgentStops() {
 		})
 	}
 	w.settle()
+}
+
+// impose waits until a freeze or pause is committed. The kind may be empty.
+func (w *world) impose(hold model.RequestKind) {
+	if hold == "" {
+		return
+	}
+	w.await("the hold", func() bool {
+		held := w.state.Frozen != nil || w.state.Unmanaged != nil
+		if !held && w.request(model.Request{Kind: hold}) && w.auto && w.ready {
+			w.replicateState() // as Raft does; the next turn can be later than the end of a short lease
+		}
+		return held
+	})
 }
 
 // checkCommitsContinue checks that the primary commits for longer than any lease, and that its

@@ -124,6 +124,7 @@ func (w *world) endFaults() {
 	w.restartAgents()
 	w.drill()
 	w.drillAgentStops()
+	w.drillRecovery()
 }
 
 // liftDesiredReleases ends the quarantine of working releases that were blamed for a fault.
@@ -164,7 +165,7 @@ func (w *world) unsettled() string {
 		return "a promotion is open"
 	}
 	if why := cmp.Or(w.failoverUnsettled(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled(),
-		w.majorUnsettled(), w.hostsUnsettled(), w.templatesUnsettled()); why != "" {
+		w.majorUnsettled(), w.hostsUnsettled(), w.templatesUnsettled(), w.rotationsUnsettled()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

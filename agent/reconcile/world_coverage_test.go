@@ -13,18 +13,14 @@ import (
 const (
 	onlyAdmits  = "it only decides who may join or call, and the simulation has no identities"
 	onlyRecords = "it changes no state that a rule reads"
-	onlySecrets = "it replaces a secret, which no simulated database checks"
 )
 
 // unsimulatedRequests says why the simulation does not generate a kind of request.
 var unsimulatedRequests = map[model.RequestKind]string{
 	model.RequestToken: onlyAdmits, model.RequestUseToken: onlyAdmits, model.RequestDropToken: onlyAdmits,
-	model.RequestAdmit: onlyAdmits, model.RequestClusterKey: onlyAdmits, model.RequestRemoteCall: onlyAdmits,
+	model.RequestAdmit: onlyAdmits, model.RequestRemoteCall: onlyAdmits,
 	model.RequestAddOperator: onlyAdmits, model.RequestRevokeOperator: onlyAdmits,
-	model.RequestNote: onlyRecords,
-	model.RequestKeys: onlySecrets, model.RequestRotateSecret: onlySecrets, model.RequestHoldsSecret: onlySecrets,
-	model.RequestRotateClusterKey: onlySecrets, model.RequestAddCA: onlySecrets, model.RequestCertified: onlySecrets,
-	model.RequestRotateCA: onlySecrets, model.RequestConfirmCA: onlySecrets,
+	model.RequestNote:           onlyRecords,
 	model.RequestReleaseHost:    "it gives up a copy of the data, and the simulation forbids destroying the last one",
 	model.RequestAdopt:          "every simulated host starts without a database",
 	model.RequestReclaimBackups: "the simulation has one cluster, which owns its repositories",

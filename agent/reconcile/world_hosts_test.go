@@ -14,11 +14,12 @@ import (
 
 var worldHosts = flag.Bool("world.hosts", false, "add turns and stops of the whole cluster to the worlds with one primary")
 
-// hostWork is a host's part in turns and in a stop of the whole cluster.
+// hostWork is a host's part in turns, in a stop of the whole cluster and in rotations.
 type hostWork struct {
 	boots  int
 	token  string // of the command that holds or awaits the turn; empty if none runs
 	broken bool   // the next command fails
+	hostSecrets
 }
 
 func (w *world) enableHostWork() {
@@ -49,6 +50,9 @@ var hostIncidentTypes = slices.Concat([]incidentType{
 func (w *world) withHostIncidents(types []incidentType) []incidentType {
 	if w.hasAgentStops() {
 		types = slices.Concat(types, stopIncidentTypes)
+	}
+	if w.hasRotations() {
+		types = slices.Concat(types, rotationIncidentTypes)
 	}
 	if w.server != nil {
 		types = slices.Concat(types, templateIncidentTypes)

@@ -202,7 +202,8 @@ func (w *world) injectIncidents() {
 
 // findIncidentType returns nil for an unknown name.
 func findIncidentType(name string) *incidentType {
-	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes, hostIncidentTypes, stopIncidentTypes, templateIncidentTypes} {
+	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes, hostIncidentTypes, stopIncidentTypes, templateIncidentTypes,
+		rotationIncidentTypes} {
 		if i := slices.IndexFunc(types, func(t incidentType) bool { return t.name == name }); i >= 0 {
 			return &types[i]
 		}

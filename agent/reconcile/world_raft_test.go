@@ -280,6 +280,7 @@ func (w *world) status(n *simNode) model.NodeStatus {
 	n.showUpkeep(&st.Services[0])
 	w.showBackups(n, &st)
 	w.showHost(n, &st)
+	w.showKeyring(&st)
 	w.showMajor(n, &st.Services[0])
 	return st
 }

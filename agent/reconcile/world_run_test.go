@@ -82,7 +82,10 @@ var (
 		"blackouts", "databases that came back older", "databases that loaded for long", "full disks", "writes lost with their disks",
 		"formats raised", "logins refused", "slow promotions", "members out of the synchronous set", "restricted replicas ahead",
 		string(stuckReceiver), string(corruptLog), string(corruptData), string(badDisk), string(badConfig), string(firewalled),
-		string(badRecovery), string(handPromoted)}
+		string(badRecovery), string(handPromoted),
+		`recoveries under hold ""`, `recoveries under hold "freeze"`, `recoveries under hold "pause-management"`,
+		"recoveries refused", "writes lost in a recovery", "passwords rotated again after a recovery", "keys rotated",
+		"cluster keys rotated", "database CAs rotated", "packages installed"}
 	triedWithMemory = []string{"databases that came back empty"}
 	triedWithStops  = []string{"histories kept", "fences that stopped", "fences of what was down", "clusters demoted", "clusters promoted",
 		"primaries reopened without a leader", "collations changed", "failovers with the default durability"}

@@ -74,6 +74,7 @@ type world struct {
 	operatorState
 	backupModel
 	majorModel
+	rotationModel
 	endsAt []timer
 }
 
@@ -197,6 +198,7 @@ func (w *world) commit(c state.Command) bool {
 	w.noteTopology(before)
 	w.noteStandby(before)
 	w.noteMajor(before)
+	w.noteRotations(before)
 	for _, t := range c.Transitions {
 		w.checkBlame(before, t)
 	}
@@ -449,6 +451,7 @@ func (w *world) turn(step time.Duration) {
 	w.runDisks()
 	w.runReserve()
 	w.runCommands()
+	w.followRotations()
 	w.write()
 	if w.faults {
 		w.enableBackups()
