@@ -273,6 +273,7 @@ var folders = []struct {
 
 	{"agent/state/operation", []string{"model", "model/remedy"}},
 	{states + "txn", []string{"agent/state/ancestry", "agent/state/operation", "model"}},
+	{"agent/state/recovery", []string{"model"}},
 	{"agent/state/proof", []string{"agent/state/ancestry", "agent/state/operation", "model"}},
 	{states + "primary", []string{
 		states + "txn", "agent/state/operation", "agent/state/proof", "model", "upgrade",
@@ -286,6 +287,7 @@ var folders = []struct {
 	{"agent/state", []string{
 		states + "backups", states + "major", states + "primary", states + "rollout", states + "txn",
 		"agent/state/operation", "agent/state/proof", "dbhooks/builtin", "model", "upgrade",
+		"agent/state/recovery",
 	}},
 
 	{"agent/plan/assess", []string{"model"}},
@@ -367,6 +369,7 @@ var folders = []struct {
 		"agent/cluster", "agent/config", "agent/identity", "agent/internal/lifecycle", "agent/internal/peers",
 		"agent/reconcile", "agent/rpc", "agent/runner", "agent/source", "agent/state", "dbhooks",
 		"dbhooks/builtin", "dbhooks/engine", "internal/unattended", "internal/wait", "model",
+		"agent/state/recovery", "internal/remote",
 	}},
 	{"agent/internal/nodestatus", []string{
 		"agent/config", "agent/installer", "agent/internal/peers", "agent/rpc", "agent/runner", "dbhooks",
@@ -389,7 +392,7 @@ var folders = []struct {
 	{"agent/internal/remotectl", []string{
 		"agent/rpc", "agent/source", "internal/remote", "internal/wait", "model", "render",
 	}},
-	{"agent/internal/secrets", []string{"agent/rpc", "dbhooks", "internal/dbca", "internal/unattended", "internal/wait", "model"}},
+	{"agent/internal/secrets", []string{"agent/rpc", "agent/state/recovery", "dbhooks", "internal/dbca", "internal/unattended", "internal/wait", "model"}},
 	{"agent", []string{
 		"agent/cluster", "agent/config", "agent/database", "agent/guard", "agent/identity", "agent/installer",
 		"agent/internal/desired", "agent/internal/fencing", "agent/internal/lifecycle",
@@ -398,6 +401,7 @@ var folders = []struct {
 		"agent/plan", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source", "agent/state",
 		"agent/telemetry", "dbhooks", "dbhooks/builtin", "dbhooks/nativebackup", "internal/backupstore",
 		"internal/dbca", "internal/remote", "internal/text/redact", "internal/wait", "model", "systemd", "upgrade/install",
+		"agent/state/recovery",
 	}},
 	{"agent/cluster/fake", []string{"agent/cluster"}},
 	{"agent/lease/fake", nil},
@@ -413,6 +417,7 @@ var folders = []struct {
 		"agent/source", "apiserver/dashboard", "apiserver/fleet", "apiserver/fleetstore", "apiserver/provision",
 		"dbhooks/builtin", "internal/dbca", "internal/host/dirwatch", "internal/remote", "internal/text",
 		"internal/text/redact", "internal/unattended", "internal/wait", "model",
+		"agent/state/recovery",
 	}},
 	{"apiserver/minimal", nil},
 
@@ -479,6 +484,7 @@ var folders = []struct {
 		"agent/rpc", "agent/source", "agent/state", "agent/state/ancestry", "apiserver/fleet", cmd + "cli",
 		cmd + "contexts", cmd + "support/host", cmd + "support/quickstart", "internal/wait",
 		cmd + "support/view", "model", "render", "upgrade/install",
+		"agent/state/recovery",
 	}},
 	{cmd + "commands/servers", []string{
 		"agent", "agent/config", "agent/installer", "agent/setup", "agent/source", "agent/telemetry",
