@@ -42,6 +42,10 @@ func (n *node) serveControl(ctx context.Context) {
 	}
 }
 
+func (c controlAPI) IsNeighbour(uid uint32) bool {
+	return c.n.deps.IsNeighbour != nil && c.n.deps.IsNeighbour(uid)
+}
+
 func (c controlAPI) Report(ctx context.Context) (r model.Report, err error) {
 	err = c.n.group.AtLeader(c.n.peerAPI(), func(l rpc.Cluster) error {
 		r, err = l.Report(ctx)

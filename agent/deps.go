@@ -28,6 +28,8 @@ type Deps struct {
 	Ready func()
 	// CheckConfig, if set, is called periodically. Its error is shown as a problem of the node.
 	CheckConfig func() error
+	// IsNeighbour, if set, reports whether a user runs the database of another cluster on the host.
+	IsNeighbour func(uid uint32) bool
 	// HostMethods are further calls that operators may make through the api-server, by name.
 	HostMethods map[string]rpc.TunnelMethod
 

@@ -43,9 +43,15 @@ type MoveConfirmer interface {
 	ConfirmMove(context.Context) error
 }
 
+// NeighbourChecker recognizes the users that run other clusters' databases on the host. They are
+// in the socket's group, but may not use it. A Control may implement it.
+type NeighbourChecker interface {
+	IsNeighbour(uid uint32) bool
+}
+
 // NewControlServer returns the server for the control socket; see [ListenControl].
 func NewControlServer(backend Control, log *slog.Logger) *Server {
-	server := newServer(controlErrors, grpc.Creds(socketCreds{log: log}))
+	server := newServer(interceptControl(backend), grpc.Creds(socketCreds{log: log}))
 	server.grpc.RegisterService(&grpc.ServiceDesc{
 		ServiceName: controlService, HandlerType: (*Control)(nil), Methods: controlMethods(backend),
 	}, backend)
@@ -80,9 +86,17 @@ func controlMethods(backend Control) []grpc.MethodDesc {
 	)
 }
 
-func controlErrors(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	resp, err := handler(ctx, req)
-	return resp, toStatus(err)
+// interceptControl refuses the neighbours, and converts the errors.
+func interceptControl(backend Control) grpc.UnaryServerInterceptor {
+	checker, _ := backend.(NeighbourChecker)
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		if uid, _ := uidOf(ctx); checker != nil && uid != 0 && uid != uint32(os.Geteuid()) && checker.IsNeighbour(uid) {
+			return nil, toStatus(fmt.Errorf("%w: user %s runs another cluster's database, and is not permitted to control this "+
+				"one; run the command as root", model.ErrRefused, userOf(ctx)))
+		}
+		resp, err := handler(ctx, req)
+		return resp, toStatus(err)
+	}
 }
 
 // userOf returns the name of the user who called on the control socket, or signed the call.

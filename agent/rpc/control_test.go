@@ -27,6 +27,10 @@ func listen(t *testing.T) net.Listener {
 	return ln
 }
 
+const neighbourUID = 60002
+
+func (*backend) IsNeighbour(uid uint32) bool { return uid == neighbourUID }
+
 // serveControl serves a backend on a socket and returns its path.
 func serveControl(t *testing.T, b *backend) string {
 	t.Helper()
@@ -221,6 +225,9 @@ func TestControlAsAnotherUser(t *testing.T) {
 	}
 	if err := as(60001, 60001, group); err != nil {
 		t.Error("the supplementary group was refused")
+	}
+	if err := as(neighbourUID, group); err == nil {
+		t.Error("the user of another cluster's database was admitted")
 	}
 	// Even if the socket is world-writable, peer credentials decide.
 	if err := os.Chmod(path, 0o666); err != nil {

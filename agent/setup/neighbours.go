@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/user"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 
 	"ferryman/agent/config"
@@ -78,13 +81,26 @@ func agentUser(dropIn string) string {
 	return user
 }
 
-// usedByNeighbour reports whether the agent of another instance runs as user.
-func (h Host) usedByNeighbour(user string) bool {
+// neighbourUsers returns the users as which the agents of other instances run.
+func (h Host) neighbourUsers() (names []string) {
 	found, _ := filepath.Glob(filepath.Join(h.Root, unitsDir, "ferryman*.service.d", anyDropIn))
 	for _, path := range found {
-		if filepath.Base(path) != h.Instance.Qualify(dropIn) && agentUser(path) == user {
-			return true
+		if name := agentUser(path); name != "" && filepath.Base(path) != h.Instance.Qualify(dropIn) {
+			names = append(names, name)
 		}
 	}
-	return false
+	return names
+}
+
+func (h Host) usedByNeighbour(name string) bool { return slices.Contains(h.neighbourUsers(), name) }
+
+// IsNeighbour reports whether the agent of another instance runs as the user with that ID.
+func (h Host) IsNeighbour(uid uint32) bool {
+	return slices.ContainsFunc(h.neighbourUsers(), func(name string) bool {
+		u, err := user.Lookup(name)
+		if err != nil { // systemd also takes a number
+			u = &user.User{Uid: name}
+		}
+		return u.Uid == strconv.FormatUint(uint64(uid), 10)
+	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"ferryman/agent"
 	"ferryman/agent/config"
+	"ferryman/agent/setup"
 	"ferryman/agent/telemetry"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/onhost"
@@ -53,11 +54,13 @@ func agentCommand(version string) *cobra.Command {
 			}
 			check := func() error { return checkConfigFiles(path, cfg) }
 			methods := onhost.Methods(cfg, version)
-			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, CheckConfig: check, HostMethods: methods, Ready: func() {
+			ready := func() {
 				if err := systemd.Ready(); err != nil {
 					log.Warn("could not notify systemd that the agent is ready", "error", err)
 				}
-			}})
+			}
+			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, CheckConfig: check, HostMethods: methods,
+				Ready: ready, IsNeighbour: setup.Host{Instance: cfg.Instance}.IsNeighbour})
 			if err != nil {
 				return err
 			}
