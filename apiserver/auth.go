@@ -48,38 +48,6 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 	}
 }
 
-// forAdmin wraps handle with the check of the administrator's bearer token and a request deadline.
-// A browser's session never suffices, so the dashboard stays read-only.
-func (s *Server) forAdmin(handle http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		allow(w, bodyTimeout)
-		if s.config.AdminTokenFile == "" && bearer(r) != "" {
-			http.Error(w, "this api-server has no administrator; set admin.token_file in its configuration",
-				http.StatusForbidden)
-			return
-		}
-		token, err := source.ReadToken(s.config.AdminTokenFile)
-		if err != nil && bearer(r) != "" {
-			s.config.Log.Error("cannot read the administrator's token", "error", err)
-		}
-		if err != nil || !equal(bearer(r), token) {
-			s.unauthorized(w)
-			return
-		}
-		others := []string{s.config.Viewer.TokenFile}
-		if c := s.registry.get(r.PathValue("name")); c != nil {
-			others = append(others, c.tokenFile)
-		}
-		for _, path := range others {
-			if other, _ := source.ReadToken(path); other == token {
-				http.Error(w, "the administrator's token is also in "+path+"; replace one of them", http.StatusForbidden)
-				return
-			}
-		}
-		handle(w, r)
-	}
-}
-
 // withCluster wraps a handler for the cluster that an authorized request names.
 func (s *Server) withCluster(handle clusterHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -113,9 +81,13 @@ func bearer(r *http.Request) string {
 }
 
 func (s *Server) unauthorized(w http.ResponseWriter) {
+	s.reject(w, "the bearer token is missing or invalid")
+}
+
+func (s *Server) reject(w http.ResponseWriter, why string) {
 	s.metrics.unauthorized.Inc()
 	w.Header().Set("WWW-Authenticate", "Bearer")
-	http.Error(w, "the bearer token is missing or invalid", http.StatusUnauthorized)
+	http.Error(w, why, http.StatusUnauthorized)
 }
 
 // equal compares in constant time.

@@ -9,6 +9,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
+	"ferryman/internal/remote"
 )
 
 const (
@@ -45,6 +46,11 @@ func (b *budget) wrap(handle http.HandlerFunc) http.HandlerFunc {
 		defer func() { held.add(-held.size) }()
 		handle(w, r.WithContext(context.WithValue(r.Context(), reservationKey{}, held)))
 	}
+}
+
+// chargeTo makes a verified key count as the request's token. It must precede reserve.
+func chargeTo(r *http.Request, key string) {
+	r.Context().Value(reservationKey{}).(*reservation).token = key
 }
 
 func (r *reservation) add(size int64) bool {
@@ -101,6 +107,9 @@ func body(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, bool) {
 		http.Error(w, source.ErrTooLarge.Error(), http.StatusRequestEntityTooLarge)
 	case err != nil:
 		http.Error(w, "could not read the request body", http.StatusBadRequest)
+	case callerOf(r).key != "" && callerOf(r).bodyDigest != remote.Digest(raw.Bytes()):
+		http.Error(w, "the request's signature is for another body", http.StatusBadRequest)
+		return nil, false
 	}
 	return raw.Bytes(), err == nil
 }

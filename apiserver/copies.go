@@ -6,22 +6,29 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/internal/remote"
 	"ferryman/internal/unattended"
 	"ferryman/model"
 )
 
-// checkCopy refuses a desired state with which a copy would write to another cluster's repository
-// or DNS name. old is the desired state that next replaces, or nil.
-func (g *registry) checkCopy(name string, old *model.Document, next model.Document) error {
+// checkPlaces refuses a desired state with which a copy, or an operator of this cluster alone,
+// would write to another cluster's repository or DNS name. old is the desired state that next
+// replaces, or nil.
+func (g *registry) checkPlaces(by caller, name string, old *model.Document, next model.Document) error {
+	own, cause := writtenBy(name, next), name+" is a copy"
 	if !unattended.IsCopy(next) && (old == nil || !unattended.IsCopy(*old)) {
-		return nil
+		if by.may(remote.RoleAdministrator, "") {
+			return nil
+		}
+		if cause = "you are no administrator"; old != nil {
+			own = slices.DeleteFunc(own, func(place string) bool { return slices.Contains(writtenBy(name, *old), place) })
+		}
 	}
-	own := writtenBy(name, next)
 	for _, c := range g.all() {
 		if other := c.replaced(); other != nil && c.name != name {
 			for _, place := range writtenBy(c.name, *other) {
 				if slices.Contains(own, place) {
-					return fmt.Errorf("%w: %s is a copy, and %s belongs to cluster %s; choose another", model.ErrInvalid, name, place, c.name)
+					return fmt.Errorf("%w: %s, and %s belongs to cluster %s; choose another", model.ErrInvalid, cause, place, c.name)
 				}
 			}
 		}

@@ -37,19 +37,19 @@ func (s *Server) deleteSetup(w http.ResponseWriter, r *http.Request) {
 	var d unattended.Deletion
 	if decodeBody(w, r, maxRequest, &d) {
 		allow(w, unattended.Hold+bodyTimeout)
-		remains, err := s.setups.delete(r.Context(), r.PathValue("name"), d.ID)
+		remains, err := s.setups.delete(r, r.PathValue("name"), d.ID)
 		respondOrFail(w, r, remains, err)
 	}
 }
 
 // delete removes a cluster's hosts, and then its files. Each step can be repeated, and the desired
 // state goes last, because the server knows the cluster only while it has one.
-func (s *setups) delete(ctx context.Context, name, id string) (remains unattended.Remains, err error) {
-	c := s.registry.get(name)
+func (s *setups) delete(request *http.Request, name, id string) (remains unattended.Remains, err error) {
+	ctx, c := request.Context(), s.registry.get(name)
 	if c == nil {
 		return remains, nil
 	}
-	h, err := s.beginDeletion(c, id)
+	h, err := s.beginDeletion(request, c, id)
 	if err != nil {
 		return remains, err
 	}
@@ -69,7 +69,7 @@ func (s *setups) delete(ctx context.Context, name, id string) (remains unattende
 }
 
 // beginDeletion records which hosts will be removed, and revokes the cluster's token.
-func (s *setups) beginDeletion(c *cluster, id string) (*hosts, error) {
+func (s *setups) beginDeletion(request *http.Request, c *cluster, id string) (*hosts, error) {
 	s.creating.Lock()
 	defer s.creating.Unlock()
 	h := c.hosts.Load()
@@ -88,7 +88,7 @@ func (s *setups) beginDeletion(c *cluster, id string) (*hosts, error) {
 		if err := h.condemn(r.State); err != nil {
 			return nil, err
 		}
-		c.log.Warn("deleting the cluster", "id", id)
+		logChange(c.log, request, "deleting the cluster", "id", id)
 	}
 	return h, atomicfile.Remove(c.tokenFile)
 }
@@ -168,6 +168,12 @@ func (s *setups) removeFiles(ctx context.Context, c *cluster) error {
 		if !wait.Sleep(ctx, look) {
 			return fmt.Errorf("%w: the cluster is still being served; see the api-server's log", model.ErrUnavailable)
 		}
+	}
+	if _, err := s.roster.update(func(l *roster) error {
+		l.forget(c.name)
+		return nil
+	}); err != nil {
+		return err
 	}
 	h := c.hosts.Load()
 	h.mu.Lock()

@@ -3,9 +3,7 @@ package apiserver
 import (
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
@@ -42,12 +40,6 @@ func (s *setups) keyring() (k keyring, err error) {
 	return k, err
 }
 
-func (k keyring) derive(purpose ...string) []byte {
-	mac := hmac.New(sha256.New, []byte(k.Key))
-	mac.Write([]byte(strings.Join(purpose, "\n")))
-	return mac.Sum(nil)
-}
-
 // newToken returns a cluster's token. Those that the key derives sort by the time of their issue.
 func (k keyring) newToken(cluster string, now time.Time) string {
 	if k.Key == "" {
@@ -57,7 +49,7 @@ func (k keyring) newToken(cluster string, now time.Time) string {
 }
 
 func (k keyring) token(cluster, issued string) string {
-	return issued + "." + hex.EncodeToString(k.derive("token", cluster, issued))
+	return issued + "." + hex.EncodeToString(k.Derive("token", cluster, issued))
 }
 
 // recognize reports whether the cluster has had this token, which may be revoked by now. issued is
@@ -72,11 +64,11 @@ func (k keyring) recognize(cluster, token string) (issued string, ok bool) {
 
 // escrowKey depends only on the name, so a cluster's replacement gets the same, and a copy another.
 func (k keyring) escrowKey(cluster string) []byte {
-	return fmt.Appendf(nil, "%x\n", k.derive("escrow", cluster))
+	return fmt.Appendf(nil, "%x\n", k.Derive("escrow", cluster))
 }
 
 func (k keyring) cipher() cipher.AEAD {
-	block, _ := aes.NewCipher(k.derive("record")) // both fail only for other sizes
+	block, _ := aes.NewCipher(k.Derive("record")) // both fail only for other sizes
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
 	return aead
 }

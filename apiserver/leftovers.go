@@ -15,7 +15,7 @@ func (c Config) removeLeftovers() {
 		}
 	}
 	// These files share their directories with other programs.
-	for _, path := range []string{c.Document, c.State, c.AdminTokenFile, c.Fleet.Keyring} {
+	for _, path := range []string{c.Document, c.State, c.AdminTokenFile, c.Fleet.Keyring, c.rosterPath()} {
 		if resolved, err := filepath.EvalSymlinks(path); path != "" && err == nil {
 			atomicfile.RemoveLeftoversOf(resolved)
 		}

@@ -28,21 +28,33 @@ func newMetrics(source fleet.Source) *metrics {
 			Help: "Number of requests rejected for a missing or invalid token."}),
 	}
 	all := prometheus.NewRegistry()
-	all.MustRegister(m.reports, m.unauthorized, gauges{source},
+	all.MustRegister(m.reports, m.unauthorized, gauges{source.Fleet},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.handler = promhttp.HandlerFor(all, promhttp.HandlerOpts{})
 	return m
 }
 
+// getMetrics shows a person only the gauges of their own clusters.
+func (s *Server) getMetrics(w http.ResponseWriter, r *http.Request) {
+	c := callerOf(r)
+	if c.everywhere != "" {
+		s.metrics.handler.ServeHTTP(w, r)
+		return
+	}
+	own := prometheus.NewRegistry()
+	own.MustRegister(gauges{func() fleet.Fleet { return c.visible(s.registry.Fleet()) }})
+	promhttp.HandlerFor(own, promhttp.HandlerOpts{}).ServeHTTP(w, r)
+}
+
 // gauges computes the fleet's metrics at each scrape.
-type gauges struct{ source fleet.Source }
+type gauges struct{ fleet func() fleet.Fleet }
 
 // Describe implements prometheus.Collector. The metrics are unchecked.
 func (gauges) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (g gauges) Collect(out chan<- prometheus.Metric) {
-	f, p := g.source.Fleet(), &scrape{out: out, descs: map[string]*prometheus.Desc{}}
+	f, p := g.fleet(), &scrape{out: out, descs: map[string]*prometheus.Desc{}}
 	p.all("fleet_clusters", "Number of clusters that the api-server serves.", float64(len(f.Clusters)))
 	for _, code := range []string{problemDirectory, problemStore} {
 		p.all("fleet_server_problem", "Whether the api-server has a problem with its directories or its store.",

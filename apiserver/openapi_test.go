@@ -44,11 +44,13 @@ type operation struct {
 const statusTooLarge = http.StatusRequestEntityTooLarge
 
 func operations() map[string]operation {
-	agent, viewer := []string{"clusterToken"}, []string{"viewerToken", "session"}
+	agent, viewer := []string{"clusterToken"}, []string{"viewerToken", "session", "signature"}
 	either, report := slices.Concat(viewer, agent), json.RawMessage{}
 	const one, noCluster = fleet.PathClusters + "/{name}", "There is no such cluster."
-	admin, node := []string{"adminToken"}, map[string]string{"node": "Name of the node."}
-	const noAdmin = "admin.token_file is not set."
+	admin, node := []string{"adminToken", "signature"}, map[string]string{"node": "Name of the node."}
+	const noAdmin = "The caller lacks the role, or admin.token_file is not set."
+	revocation := map[int]string{200: "The ended grants.", 400: "Invalid body.", 403: noAdmin,
+		409: "It names only the caller's own key, or an administrator's on one cluster."}
 	all := map[string]operation{
 		"POST " + one + remote.PathCalls: {summary: "Pass a signed call to the agent of one node, or of all", security: admin,
 			query: node, request: remote.Signed{}, response: remote.Signed{},
@@ -67,7 +69,21 @@ func operations() map[string]operation {
 			request: remote.Replacement{},
 			statuses: map[int]string{204: "Replaced.", 400: "Invalid desired state.", 403: noAdmin, 404: noCluster,
 				409: "The file no longer has the old text.", 423: "It is signed, or belongs to git.", 503: "It cannot be written."}},
-		"GET " + fleet.PathClusters: {summary: "List all clusters, the most urgent first", security: viewer,
+		"GET " + one + remote.PathGrants: {summary: "List a cluster's operators and viewers, and the administrators", security: admin,
+			response: []remote.Grant{}, statuses: map[int]string{200: "The grants.", 403: noAdmin}},
+		"GET " + remote.PathServer + remote.PathGrants: {summary: "List everyone's roles", security: admin,
+			response: []remote.Grant{}, statuses: map[int]string{200: "The grants.", 403: noAdmin}},
+		"POST " + one + remote.PathGrants: {summary: "Add an operator or a viewer to a cluster", security: admin, request: remote.Grant{},
+			statuses: map[int]string{200: "Granted.", 400: "Invalid grant.", 403: noAdmin, 404: noCluster, 409: "The key is revoked."}},
+		"POST " + one + remote.PathRevocations: {summary: "Revoke a person on a cluster", security: admin,
+			request: remote.Revocation{}, response: []remote.Grant{}, statuses: revocation},
+		"POST " + remote.PathServer + remote.PathRevocations: {summary: "Revoke a person everywhere", security: admin,
+			request: remote.Revocation{}, response: []remote.Grant{}, statuses: revocation},
+		"POST " + remote.PathAdministrators: {summary: "Enroll an administrator", security: []string{"recoveryKey"},
+			request: remote.Enrollment{}, response: remote.Tokens{},
+			statuses: map[int]string{200: "The tokens that were replaced.", 400: "Invalid key.", 409: "The key is revoked.",
+				401: "The token is missing or invalid."}},
+		"GET " + fleet.PathClusters: {summary: "List the caller's clusters, the most urgent first", security: viewer,
 			response: fleet.Fleet{}, statuses: map[int]string{200: "The fleet."}},
 		"GET " + one: {summary: "Get a cluster's summary and last report", security: either,
 			response: fleet.Cluster{}, statuses: map[int]string{200: "The cluster.", 404: noCluster}},
@@ -95,19 +111,19 @@ func operations() map[string]operation {
 	}
 	const invalid = "Invalid request."
 	maps.Copy(all, map[string]operation{
-		"GET " + clusterPrefix + unattended.PathSetup: {summary: "Follow the creation of a cluster", security: []string{"adminToken"},
-			response: unattended.Progress{}, statuses: map[int]string{200: "Empty if there is no such cluster.", 403: "There is no administrator."}},
+		"GET " + clusterPrefix + unattended.PathSetup: {summary: "Follow the creation of a cluster", security: admin,
+			response: unattended.Progress{}, statuses: map[int]string{200: "Empty if there is no such cluster.", 403: noAdmin}},
 		"PUT " + clusterPrefix + unattended.PathSetup: {summary: "Create a cluster whose hosts set themselves up",
-			security: []string{"adminToken"}, request: unattended.Order{},
-			statuses: map[int]string{200: "Its first host has been requested.", 400: invalid, 403: "There is no administrator.",
+			security: admin, request: unattended.Order{},
+			statuses: map[int]string{200: "Its first host has been requested.", 400: invalid, 403: noAdmin,
 				409: "The cluster exists.", 501: "clusters.provisioner is not set.", 503: "A file or the provisioner failed."}},
 		"PUT " + clusterPrefix + unattended.PathReattach: {summary: "Give a restored server a cluster's files",
-			security: []string{"adminToken"}, request: unattended.Reattachment{},
-			statuses: map[int]string{200: "The cluster has a desired state.", 400: invalid, 403: "There is no administrator.",
+			security: admin, request: unattended.Reattachment{},
+			statuses: map[int]string{200: "The cluster has a desired state.", 400: invalid, 403: noAdmin,
 				409: "The running cluster has another token.", 503: "A file cannot be written."}},
 		"DELETE " + clusterPrefix + unattended.PathSetup: {summary: "Remove a created cluster's hosts, and then its files",
-			security: []string{"adminToken"}, request: unattended.Deletion{}, response: unattended.Remains{},
-			statuses: map[int]string{200: "Repeat the request while hosts are being removed.", 400: invalid, 403: "There is no administrator.",
+			security: admin, request: unattended.Deletion{}, response: unattended.Remains{},
+			statuses: map[int]string{200: "Repeat the request while hosts are being removed.", 400: invalid, 403: noAdmin,
 				409: "The cluster has another ID.", 501: "It was not created here.", 503: "A file or the provisioner failed."}},
 		"POST " + clusterPrefix + unattended.PathTicket: {summary: "Get a new host's settings and join token",
 			security: []string{"ticket"}, request: unattended.Claim{}, response: unattended.Host{},
@@ -236,12 +252,16 @@ func openAPI() object {
 	return object{"openapi": "3.1.0", "paths": paths,
 		"info": object{"title": "Ferryman api-server", "version": "1",
 			"description": "Errors are plain text. A route that takes a body or returns a report responds with 503 while " +
-				"its memory budget is used up. An authenticating proxy can stand in for the viewer token."},
+				"its memory budget is used up. An authenticating proxy can stand in for the viewer token. " +
+				"A person who lacks the role on a cluster gets 403."},
 		"components": object{"schemas": schemas, "securitySchemes": object{
 			"clusterToken": object{"type": "http", "scheme": "bearer"},
 			"adminToken":   object{"type": "http", "scheme": "bearer"},
-			"ticket":       object{"type": "http", "scheme": "bearer"},
-			"viewerToken":  object{"type": "http", "scheme": "bearer"},
+			"recoveryKey":  object{"type": "http", "scheme": "bearer", "description": "Derived from the recovery file."},
+			"signature": object{"type": "apiKey", "in": "header", "name": remote.HeaderSignature,
+				"description": "The request, signed with the key of an operator or administrator."},
+			"ticket":      object{"type": "http", "scheme": "bearer"},
+			"viewerToken": object{"type": "http", "scheme": "bearer"},
 			"session": object{"type": "apiKey", "in": "cookie", "name": "ferryman-ID",
 				"description": "Set by POST " + fleet.PathSession + ". ID differs between servers."}}}}
 }

@@ -62,7 +62,7 @@ func (s *Server) getDesiredFile(w http.ResponseWriter, r *http.Request, c *clust
 	respond(w, r, f)
 }
 
-// putDesiredFile replaces the file, unless it has changed since the administrator read it.
+// putDesiredFile replaces the file, unless it has changed since the caller read it.
 func (s *Server) putDesiredFile(w http.ResponseWriter, r *http.Request, c *cluster) {
 	var change remote.Replacement
 	if !decodeBody(w, r, 3*source.MaxEnvelope, &change) {
@@ -73,7 +73,7 @@ func (s *Server) putDesiredFile(w http.ResponseWriter, r *http.Request, c *clust
 	f, path, mode, err := s.desiredFile(c)
 	doc, invalid := source.Read(change.New, f.Name)
 	if invalid == nil && s.single == nil {
-		invalid = cmp.Or(CheckFileName(f.Name, doc), s.registry.checkCopy(c.name, c.replaced(), doc))
+		invalid = cmp.Or(CheckFileName(f.Name, doc), s.registry.checkPlaces(callerOf(r), c.name, c.replaced(), doc))
 	}
 	status := http.StatusServiceUnavailable
 	switch {
@@ -92,7 +92,7 @@ func (s *Server) putDesiredFile(w http.ResponseWriter, r *http.Request, c *clust
 		http.Error(w, err.Error(), status)
 		return
 	}
-	c.log.Info("the administrator has replaced the desired state", "generation", doc.Generation, "client", r.RemoteAddr)
+	logChange(c.log, r, "replaced the desired state", "generation", doc.Generation)
 	if s.directory != nil {
 		s.directory.wake()
 	}

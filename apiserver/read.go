@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/apiserver/fleet"
+	"ferryman/internal/remote"
 	"ferryman/internal/wait"
 )
 
@@ -60,7 +61,7 @@ func respondIfFound(w http.ResponseWriter, r *http.Request, data any, found bool
 }
 
 func (s *Server) getClusters(w http.ResponseWriter, r *http.Request) {
-	respond(w, r, s.registry.Fleet())
+	respond(w, r, callerOf(r).visible(s.registry.Fleet()))
 }
 
 func (s *Server) getCluster(w http.ResponseWriter, r *http.Request) {
@@ -112,7 +113,11 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 	defer end()
 	tick := time.NewTicker(fleet.TickEvery)
 	defer tick.Stop()
-	feed := feed{registry: s.registry}
+	feed := feed{registry: s.registry, reader: callerOf(r)}
+	mayContinue := func() bool {
+		feed.reader = s.identify(r)
+		return feed.reader.mayRead()
+	}
 	signedOut := s.viewers.sessions.nextEnd()
 	for batch := []byte("retry: 1000\n\n"); ; {
 		changed := s.registry.Changed()
@@ -129,11 +134,11 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-changed:
 		case <-signedOut:
-			if signedOut = s.viewers.sessions.nextEnd(); !s.viewers.admit(r) {
+			if signedOut = s.viewers.sessions.nextEnd(); !mayContinue() {
 				return
 			}
 		case now := <-tick.C:
-			if !s.viewers.admit(r) { // the session has expired, or the token was replaced
+			if !mayContinue() { // the session has expired, or the token was replaced
 				return
 			}
 			batch = appendEvent(batch, fleet.StreamTime, fleet.Tick{Time: now})
@@ -148,6 +153,7 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 // feed tracks the revisions that one event stream has already sent to its client.
 type feed struct {
 	registry *registry
+	reader   caller
 	layout   uint64
 	sent     map[*cluster]uint64 // revisions
 }
@@ -161,13 +167,13 @@ func (f *feed) appendChanges(batch []byte) []byte {
 	}
 	for _, c := range f.registry.all() {
 		revision := c.revision.Load()
-		if !whole && revision != f.sent[c] {
+		if !whole && revision != f.sent[c] && f.reader.may(remote.RoleViewer, c.name) {
 			batch = appendEvent(batch, fleet.StreamCluster, c.summary(c.last.Load(), time.Now()))
 		}
 		f.sent[c] = revision
 	}
 	if whole {
-		batch = appendEvent(batch, fleet.StreamFleet, f.registry.Fleet())
+		batch = appendEvent(batch, fleet.StreamFleet, f.reader.visible(f.registry.Fleet()))
 	}
 	return batch
 }

@@ -2,7 +2,6 @@ package apiserver
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -111,13 +110,13 @@ func (s *Server) putReattachment(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
 	documents, _, err := s.directory.readDocuments()
 	if err == nil && documents[name] == nil { // an existing desired state may be newer
-		err = s.setups.reattach(r.Context(), name, a)
+		err = s.setups.reattach(r, name, a)
 	}
 	respondOrFail(w, r, struct{}{}, err)
 }
 
 // reattach writes a cluster's files again. The desired state is last, so a failure can be repeated.
-func (s *setups) reattach(ctx context.Context, name string, a unattended.Reattachment) error {
+func (s *setups) reattach(request *http.Request, name string, a unattended.Reattachment) error {
 	doc, err := parseFile([]byte(a.Desired))
 	if err == nil {
 		err = CheckFileName(name+".yaml", doc)
@@ -154,8 +153,14 @@ func (s *setups) reattach(ctx context.Context, name string, a unattended.Reattac
 			return err
 		}
 	}
-	s.config.Log.Info("reattaching the cluster", "cluster", name, "generation", doc.Generation)
-	_, err = s.serve(ctx, name, a.Desired)
+	if _, err := s.roster.update(func(l *roster) error {
+		l.addOperators(name, a.Operators)
+		return nil
+	}); err != nil {
+		return err
+	}
+	logChange(s.config.Log, request, "reattaching the cluster", "cluster", name, "generation", doc.Generation)
+	_, err = s.serve(request.Context(), name, a.Desired)
 	return err
 }
 

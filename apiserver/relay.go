@@ -100,6 +100,9 @@ func whyUnfetched(node string, report []byte) string {
 		"and have remote.operator_keys"
 }
 
+// polls are the calls that commands repeat while they wait. They change nothing.
+var polls = []string{remote.MethodHello, "Report", "Local"}
+
 // postCall responds with an agent's reply. Only refuse proves that no agent has the call.
 func (s *Server) postCall(w http.ResponseWriter, r *http.Request, c *cluster) {
 	call := &relayed{node: r.URL.Query().Get("node"), reply: make(chan []byte), done: make(chan struct{})}
@@ -113,6 +116,10 @@ func (s *Server) postCall(w http.ResponseWriter, r *http.Request, c *cluster) {
 		return
 	}
 	defer c.relay.remove(call, false)
+	var sent remote.Call
+	if json.Unmarshal(call.Call.Payload, &sent) == nil && !slices.Contains(polls, sent.Method) {
+		logChange(c.log, r, "passing on a call", "call", cut(sent.Method, 40), "node", cut(call.node, 63))
+	}
 	allow(w, remote.MaxRun+bodyTimeout)
 	for pickup, limit := time.After(pickupTimeout), time.After(remote.MaxRun); ; {
 		select {

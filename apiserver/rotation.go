@@ -3,12 +3,10 @@ package apiserver
 import (
 	"fmt"
 	"net/http"
-	"os"
 	"regexp"
 
-	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
-	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/remote"
 )
 
 var strongToken = regexp.MustCompile(`^[!-~]{32,256}$`)
@@ -29,19 +27,15 @@ func (s *Server) replaceToken(w http.ResponseWriter, r *http.Request, section, p
 	}
 	s.rotating.Lock()
 	defer s.rotating.Unlock()
-	if current, _ := source.ReadToken(s.config.AdminTokenFile); !equal(bearer(r), current) { // another rotation was first
+	if !s.identify(r).may(remote.RoleAdministrator, "") { // another rotation was first
 		s.unauthorized(w)
 		return
 	}
-	info, err := os.Stat(path)
-	if err == nil {
-		err = atomicfile.Write(path, []byte(next.Token+"\n"), info.Mode())
-	}
-	if err != nil {
+	if err := writeToken(path, next.Token); err != nil {
 		http.Error(w, fmt.Sprintf("repeat `ferryman api-server setup`, or put %s.token_file in data_dir: %v", section, err),
 			http.StatusConflict)
 		return
 	}
-	s.config.Log.Info("a token was replaced", "token", section, "client", r.RemoteAddr)
+	logChange(s.config.Log, r, "replaced a token", "token", section)
 	w.WriteHeader(http.StatusNoContent)
 }

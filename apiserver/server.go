@@ -50,7 +50,8 @@ type Config struct {
 	// If it is empty, there is no administrator.
 	AdminTokenFile string
 	// Store is an optional file that preserves reports, events and history across restarts. If it
-	// cannot be opened, the server reports that and keeps them in memory.
+	// cannot be opened, the server reports that and keeps them in memory. People's roles are in a
+	// file beside it.
 	Store string
 	// StaleAfter is the age at which a report is stale. Zero means DefaultStaleAfter.
 	StaleAfter time.Duration
@@ -67,6 +68,7 @@ type Server struct {
 	directory *directory // nil for a single cluster
 	setups    *setups    // nil for a single cluster
 	viewers   viewers
+	roster    *rosterFile
 	metrics   *metrics
 	budget    budget
 	rotating  sync.Mutex    // serializes replacements of the administrator's token
@@ -96,7 +98,7 @@ func New(config Config) (*Server, error) {
 	config.Log = cmp.Or(config.Log, slog.New(slog.DiscardHandler))
 	config.StaleAfter = cmp.Or(config.StaleAfter, DefaultStaleAfter)
 	config.removeLeftovers()
-	s := &Server{config: config, closing: make(chan struct{}),
+	s := &Server{config: config, roster: openRoster(config), closing: make(chan struct{}),
 		decoding: make(chan struct{}, maxDecoding), streams: make(chan struct{}, maxStreams)}
 	hosts, err := newHosts(config.Provisioner, config.State, config.Log)
 	if err != nil {
@@ -111,10 +113,13 @@ func New(config Config) (*Server, error) {
 		}
 	}
 	s.registry = newRegistry(config)
+	if err := s.roster.save(); err != nil {
+		config.Log.Error("cannot save the roles, so no invitation will work; check data_dir", "error", err)
+	}
 	s.viewers.secret, s.metrics = s.registry.store.Secret(), newMetrics(s.registry)
 	s.viewers.sessions = loadSessions(s.registry.store)
 	if config.Fleet.Dir != "" {
-		s.directory, s.setups = newDirectory(config, s.registry), &setups{config: config, registry: s.registry}
+		s.directory, s.setups = newDirectory(config, s.registry), &setups{config: config, registry: s.registry, roster: s.roster}
 		s.directory.attach = s.setups.attach
 		return s, nil
 	}
@@ -160,6 +165,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		s.directory.refresh(watching)
 		workers.Go(func() { s.directory.watch(watching) })
 	}
+	s.roles() // to log any problem
 	workers.Go(func() { s.registry.watchStaleness(watching) })
 	workers.Go(func() { s.registry.persist(watching) })
 	ended := make(chan error, 1)

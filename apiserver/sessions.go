@@ -57,12 +57,23 @@ func (s *sessions) end(id string) bool {
 	}
 	delete(s.expires, id)
 	s.store.PutSessions(s.expires)
-	close(s.ended)
-	s.ended = make(chan struct{})
+	s.announceEnd()
 	return true
 }
 
-// nextEnd returns a channel that is closed at the next sign-out.
+// recheck makes the open streams check their access again.
+func (s *sessions) recheck() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.announceEnd()
+}
+
+func (s *sessions) announceEnd() {
+	close(s.ended)
+	s.ended = make(chan struct{})
+}
+
+// nextEnd returns a channel that is closed at the next sign-out or recheck.
 func (s *sessions) nextEnd() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/host/hostfs"
+	"ferryman/internal/remote"
 	"ferryman/internal/unattended"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -29,6 +30,7 @@ import (
 type setups struct {
 	config   Config
 	registry *registry
+	roster   *rosterFile
 	sponsors sponsors
 
 	creating sync.Mutex // serializes the creation of clusters
@@ -159,7 +161,8 @@ func (h *hosts) isHidden(name string) bool {
 }
 
 func (s *Server) getSetup(w http.ResponseWriter, r *http.Request) {
-	p := unattended.Progress{Hosts: map[string]string{}}
+	roles := s.roles()
+	p := unattended.Progress{Hosts: map[string]string{}, Administrators: roles.administrators()}
 	c := s.registry.get(r.PathValue("name"))
 	if c == nil {
 		respond(w, r, p)
@@ -176,6 +179,7 @@ func (s *Server) getSetup(w http.ResponseWriter, r *http.Request) {
 	}
 	last, _ := st.report(c)
 	p.Operators, p.OtherPassword = last.State.Remote.Operators(st.Settings.Operators()), st.OtherPassword
+	p.Operators = slices.DeleteFunc(p.Operators, func(key model.OperatorKey) bool { return roles.isRevoked(operatorGrant(c.name, key)) })
 	p.Package, p.Networks, p.Deleting = databaseOf(last, st.Database).Name, st.Settings.Networks, c.isBeingDeleted()
 	for name, t := range st.Tickets {
 		p.Hosts[name] = t.Status
@@ -203,10 +207,25 @@ func (h *hosts) firstFailure(ctx context.Context, st *setup) (why string, interr
 	return h.memory.Problem, first.Interrupted
 }
 
+// unlessCreated requires an administrator, except for the replacement of a cluster that was created
+// here.
+func (s *Server) unlessCreated(handle http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		name := r.PathValue("name")
+		if s.registry.get(name) != nil {
+			if _, err := s.setups.read(name); err == nil {
+				handle(w, r)
+				return
+			}
+		}
+		s.require(remote.RoleAdministrator, handle)(w, r)
+	}
+}
+
 func (s *Server) putSetup(w http.ResponseWriter, r *http.Request) {
 	var order unattended.Order
 	if decodeBody(w, r, source.MaxEnvelope, &order) {
-		respondOrFail(w, r, struct{}{}, s.setups.create(r.Context(), r.PathValue("name"), order))
+		respondOrFail(w, r, struct{}{}, s.setups.create(r, r.PathValue("name"), order))
 	}
 }
 
@@ -235,7 +254,8 @@ func (s *setups) correctPackage(c *cluster, old setup, o unattended.Order) (bool
 
 // create stores a new cluster's files, and requests its first host. Until that host has reported,
 // a different order begins again with another.
-func (s *setups) create(ctx context.Context, name string, o unattended.Order) error {
+func (s *setups) create(request *http.Request, name string, o unattended.Order) error {
+	ctx := request.Context()
 	if s.config.Fleet.Provisioner == "" || s.config.Fleet.ProvisionersDir == "" || s.config.Fleet.StateDir == "" {
 		return fmt.Errorf("%w: the api-server needs clusters.provisioner to create clusters", model.ErrUnsupported)
 	}
@@ -262,7 +282,12 @@ func (s *setups) create(ctx context.Context, name string, o unattended.Order) er
 	restores := doc.Backups != nil && doc.Backups.Bootstrap != nil && !unattended.IsCopy(doc)
 	if c != nil && c.isBeingDeleted() {
 		return errDeleting
-	} else if err := s.registry.checkCopy(name, nil, doc); err != nil {
+	}
+	var replaced *model.Document
+	if c != nil && restores {
+		replaced = c.replaced()
+	}
+	if err := s.registry.checkPlaces(callerOf(request), name, replaced, doc); err != nil {
 		return err
 	}
 	if c == nil && !restores {
@@ -289,6 +314,15 @@ func (s *setups) create(ctx context.Context, name string, o unattended.Order) er
 	if err := s.checkNoneRuns(ctx, name, c, old); err != nil {
 		return err
 	}
+	if _, err := s.roster.update(func(l *roster) error {
+		if c == nil {
+			l.forget(name)
+		}
+		l.addOperators(name, o.Settings.Operators())
+		return nil
+	}); err != nil {
+		return err
+	}
 	if c, err = s.publish(ctx, name, o.Desired, next); err != nil {
 		return err
 	}
@@ -303,7 +337,7 @@ func (s *setups) create(ctx context.Context, name string, o unattended.Order) er
 	for _, zone := range doc.Provisioning.Zones {
 		first.Zones[zone] = 0
 	}
-	c.log.Info("creating the cluster", "replaces", o.Replaces)
+	logChange(c.log, request, "creating the cluster", "replaces", o.Replaces)
 	if err := h.request(ctx, first, c.last.Load()); err != nil {
 		return err
 	}

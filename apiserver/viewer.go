@@ -16,6 +16,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/apiserver/fleet"
+	"ferryman/internal/remote"
 	"ferryman/model"
 )
 
@@ -73,28 +74,45 @@ func (v *viewers) tokens() (all []string) {
 	return all
 }
 
-func (v *viewers) session(r *http.Request) fleet.Session {
-	if v.open {
-		return fleet.Session{SignedIn: true, Method: fleet.MethodOpen}
+// proxyUser returns the user whom an authenticating proxy has named, or "".
+func (v *viewers) proxyUser(r *http.Request) string {
+	if !v.fromProxy(r) {
+		return ""
 	}
-	if user := r.Header.Get(v.header); user != "" && v.fromProxy(r) {
-		return fleet.Session{SignedIn: true, Method: fleet.MethodProxy, User: cut(user, 200)}
-	}
-	for _, token := range v.tokens() {
-		if equal(bearer(r), token) || v.sessions.has(v.sessionID(v.cookie(r), token)) {
-			return fleet.Session{SignedIn: true, Method: fleet.MethodToken}
+	return cut(r.Header.Get(v.header), 200)
+}
+
+// hasSession reports whether the request's browser has signed in with a shared token, or with the
+// personal one that has this digest.
+func (v *viewers) hasSession(r *http.Request, token string) bool {
+	cookie := v.cookie(r)
+	return cookie != "" && v.sessions.has(v.sessionID(cookie, token))
+}
+
+// personalTokens returns the digests of the viewers' own tokens.
+func (s *Server) personalTokens() (digests []string) {
+	for _, g := range s.roles().Grants {
+		if g.Role == remote.RoleViewer {
+			digests = append(digests, g.TokenDigest)
 		}
 	}
-	switch {
+	return digests
+}
+
+func (s *Server) session(r *http.Request) fleet.Session {
+	v := &s.viewers
+	switch user := v.proxyUser(r); {
+	case v.open:
+		return fleet.Session{SignedIn: true, Method: fleet.MethodOpen}
+	case user != "":
+		return fleet.Session{SignedIn: true, Method: fleet.MethodProxy, User: user}
 	case len(v.tokenFiles) > 0:
-		return fleet.Session{Method: fleet.MethodToken}
+		return fleet.Session{SignedIn: s.identify(r).mayRead(), Method: fleet.MethodToken}
 	case v.header != "":
 		return fleet.Session{Method: fleet.MethodProxy}
 	}
 	return fleet.Session{Method: fleet.MethodNone}
 }
-
-func (v *viewers) admit(r *http.Request) bool { return v.session(r).SignedIn }
 
 func (v *viewers) fromProxy(r *http.Request) bool {
 	peer, err := netip.ParseAddrPort(r.RemoteAddr)
@@ -135,7 +153,7 @@ func (v *viewers) setCookie(w http.ResponseWriter, r *http.Request, value string
 
 func (s *Server) getSession(w http.ResponseWriter, r *http.Request) {
 	allow(w, bodyTimeout)
-	respond(w, r, s.viewers.session(r))
+	respond(w, r, s.session(r))
 }
 
 func (s *Server) getViewerToken(w http.ResponseWriter, r *http.Request) {
@@ -147,7 +165,7 @@ func (s *Server) getViewerToken(w http.ResponseWriter, r *http.Request) {
 	respond(w, r, fleet.SignIn{Token: token})
 }
 
-// postSession exchanges the viewer token for a cookie, so that the token stays out of URLs, access
+// postSession exchanges a viewer's token for a cookie, so that the token stays out of URLs, access
 // logs and the browser's storage.
 func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
 	allow(w, bodyTimeout)
@@ -165,41 +183,27 @@ func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, `the request body must be a JSON object such as {"token": "..."}`, http.StatusBadRequest)
 		return
 	}
-	for _, token := range s.viewers.tokens() {
-		if equal(strings.TrimSpace(in.Token), token) {
-			value := rand.Text()
-			s.viewers.sessions.begin(s.viewers.sessionID(value, token))
-			s.viewers.setCookie(w, r, value, int(sessionLength/time.Second))
+	token := strings.TrimSpace(in.Token)
+	isAmong := func(valid []string) bool {
+		return slices.ContainsFunc(valid, func(other string) bool { return equal(token, other) })
+	}
+	if !isAmong(s.viewers.tokens()) {
+		if token = remote.Digest([]byte(token)); strings.TrimSpace(in.Token) == "" || !isAmong(s.personalTokens()) {
+			s.unauthorized(w)
 			return
 		}
 	}
-	s.unauthorized(w)
+	value := rand.Text()
+	s.viewers.sessions.begin(s.viewers.sessionID(value, token))
+	s.viewers.setCookie(w, r, value, int(sessionLength/time.Second))
 }
 
 func (s *Server) deleteSession(w http.ResponseWriter, r *http.Request) {
 	allow(w, bodyTimeout)
-	for _, token := range s.viewers.tokens() {
+	for _, token := range append(s.viewers.tokens(), s.personalTokens()...) {
 		if s.viewers.sessions.end(s.viewers.sessionID(s.viewers.cookie(r), token)) {
 			_ = s.registry.store.Flush() // so that a crash does not revive it; persist reports a failure
 		}
 	}
 	s.viewers.setCookie(w, r, "", -1)
-}
-
-// forViewers wraps handle with the viewer check and a request deadline. On a route that names a
-// cluster, that cluster's token is accepted too.
-func (s *Server) forViewers(handle http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		allow(w, bodyTimeout)
-		ok := s.viewers.admit(r)
-		if c := s.registry.get(r.PathValue("name")); !ok && c != nil {
-			token, err := source.ReadToken(c.tokenFile)
-			ok = err == nil && equal(bearer(r), token)
-		}
-		if !ok {
-			s.unauthorized(w)
-			return
-		}
-		handle(w, r)
-	}
 }

@@ -27,6 +27,8 @@ type Remote struct {
 	URL string
 	// TokenFile holds the bearer token. It is read for each request.
 	TokenFile string
+	// Sign, if set, adds further credentials to each request.
+	Sign func(r *http.Request, body []byte) error
 	// CAFile holds the CA certificates for verifying the server. The default is the host's trust
 	// store.
 	CAFile string
@@ -120,6 +122,7 @@ var ErrRedirect = errors.New("redirected to another host")
 type connection struct {
 	base      *url.URL
 	tokenFile string
+	sign      func(*http.Request, []byte) error
 	member    *Member
 	timeout   time.Duration
 	http      *http.Client
@@ -143,7 +146,7 @@ func (r Remote) connect() (*connection, error) {
 		return nil, fmt.Errorf("%w: the URL of the desired state source must be https://host/… or http://host/…",
 			model.ErrInvalid)
 	}
-	c := &connection{base: base, tokenFile: r.TokenFile, member: r.Member, timeout: orDefault(r.Timeout, DefaultTimeout)}
+	c := &connection{base: base, tokenFile: r.TokenFile, sign: r.Sign, member: r.Member, timeout: orDefault(r.Timeout, DefaultTimeout)}
 	transport := r.Transport
 	if transport == nil {
 		t := &http.Transport{
@@ -243,6 +246,11 @@ func (c *connection) do(
 			return answer{}, fmt.Errorf("%w: %w", errUnsent, err)
 		}
 		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	if c.sign != nil {
+		if err := c.sign(request, body); err != nil {
+			return answer{}, fmt.Errorf("%w: %w", errUnsent, err)
+		}
 	}
 	response, err := c.http.Do(request)
 	if err != nil {

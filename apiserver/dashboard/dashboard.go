@@ -17,8 +17,6 @@ import (
 // Config configures the dashboard.
 type Config struct {
 	Source fleet.Source
-	// Authorize reports whether a request may read the fleet. The static files are public.
-	Authorize func(*http.Request) bool
 	// FromOutside shows commands as they work through the api-server.
 	FromOutside bool
 }
@@ -31,20 +29,24 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 
 const maxEvents = 200
 
-// New returns the handler for all paths below fleet.PathDashboard.
-func New(config Config) http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+fleet.PathDashboard+"{file...}", serveStatic)
-	mux.HandleFunc("GET "+fleet.PathDashboard+"api/clusters/{name}", config.serveCluster)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h := w.Header()
-		h.Set("Content-Security-Policy", contentSecurityPolicy)
-		h.Set("X-Content-Type-Options", "nosniff")
-		h.Set("Referrer-Policy", "no-referrer")
-		h.Set("Cross-Origin-Opener-Policy", "same-origin")
-		h.Set("Cross-Origin-Resource-Policy", "same-origin")
-		mux.ServeHTTP(w, r)
-	})
+// The dashboard's routes. The files are public, but the server must authorize RouteCluster.
+const (
+	RouteFiles   = "GET " + fleet.PathDashboard + "{file...}"
+	RouteCluster = "GET " + fleet.PathDashboard + "api/clusters/{name}"
+)
+
+// ServeFile handles RouteFiles.
+func ServeFile(w http.ResponseWriter, r *http.Request) {
+	protect(w.Header())
+	serveStatic(w, r)
+}
+
+func protect(h http.Header) {
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "no-referrer")
+	h.Set("Cross-Origin-Opener-Policy", "same-origin")
+	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 }
 
 // ClusterPage is the content of a cluster's page, apart from its plots.
@@ -63,13 +65,10 @@ type ClusterPage struct {
 	Events    []render.EventRow `json:"events,omitempty"`
 }
 
-func (c Config) serveCluster(w http.ResponseWriter, r *http.Request) {
+// ServeCluster handles RouteCluster.
+func (c Config) ServeCluster(w http.ResponseWriter, r *http.Request) {
+	protect(w.Header())
 	w.Header().Set("Cache-Control", "no-store")
-	if !c.Authorize(r) {
-		w.Header().Set("WWW-Authenticate", "Bearer")
-		http.Error(w, "sign in with the viewer token", http.StatusUnauthorized)
-		return
-	}
 	page, ok := clusterPage(c.Source, r.PathValue("name"), c.FromOutside)
 	if !ok {
 		http.Error(w, "the api-server has no such cluster", http.StatusNotFound)

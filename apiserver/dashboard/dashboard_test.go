@@ -37,8 +37,10 @@ func get(source reports, path string, headers ...string) *httptest.ResponseRecor
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
-	New(Config{Source: source, Authorize: func(r *http.Request) bool { return r.Header.Get("Viewer") != "" }}).
-		ServeHTTP(w, r)
+	mux := http.NewServeMux()
+	mux.HandleFunc(RouteFiles, ServeFile)
+	mux.HandleFunc(RouteCluster, Config{Source: source}.ServeCluster)
+	mux.ServeHTTP(w, r)
 	return w
 }
 
@@ -46,23 +48,21 @@ func TestRoutes(t *testing.T) {
 	t.Parallel()
 	source := reports{"orders": "{}"}
 	for _, test := range []struct {
-		path, viewer string
-		status       int
-		contentType  string
+		path        string
+		status      int
+		contentType string
 	}{
-		{"/ui/", "", 200, "text/html"},
-		{"/ui/js/app.js", "", 200, "text/javascript"},
-		{"/ui/lib/LICENSES.txt", "", 200, "text/plain"},
-		{"/ui/js/", "", 404, "text/plain"},
-		{"/ui/js/types.d.ts", "", 404, "text/plain"},
-		{"/ui/api/clusters/orders", "", 401, "text/plain"},
-		{"/ui/api/clusters/missing", "", 401, "text/plain"},
-		{"/ui/api/clusters/missing", "kim", 404, "text/plain"},
-		{"/ui/api/clusters/orders", "kim", 200, "application/json"},
+		{"/ui/", 200, "text/html"},
+		{"/ui/js/app.js", 200, "text/javascript"},
+		{"/ui/lib/LICENSES.txt", 200, "text/plain"},
+		{"/ui/js/", 404, "text/plain"},
+		{"/ui/js/types.d.ts", 404, "text/plain"},
+		{"/ui/api/clusters/missing", 404, "text/plain"},
+		{"/ui/api/clusters/orders", 200, "application/json"},
 	} {
-		w := get(source, test.path, "Viewer", test.viewer)
+		w := get(source, test.path)
 		if got := w.Header().Get("Content-Type"); w.Code != test.status || !strings.HasPrefix(got, test.contentType) {
-			t.Errorf("GET %s as %q: got %d %s, want %d %s", test.path, test.viewer, w.Code, got, test.status, test.contentType)
+			t.Errorf("GET %s: got %d %s, want %d %s", test.path, w.Code, got, test.status, test.contentType)
 		}
 		if policy := w.Header().Get("Content-Security-Policy"); !strings.Contains(policy, "default-src 'none'") ||
 			strings.Contains(policy, "unsafe") {
@@ -120,8 +120,9 @@ func TestPageShowsCommandsFromOutside(t *testing.T) {
 	t.Parallel()
 	const report = `{"state": {"cluster": "c"}, "decision": {"waits": [{"code": "frozen", "reason": "run ` + "`ferryman unfreeze`" + `"}]}}`
 	w := httptest.NewRecorder()
-	New(Config{Source: reports{"orders": report}, Authorize: func(*http.Request) bool { return true }, FromOutside: true}).
-		ServeHTTP(w, httptest.NewRequest("GET", "/ui/api/clusters/orders", nil))
+	r := httptest.NewRequest("GET", "/ui/api/clusters/orders", nil)
+	r.SetPathValue("name", "orders")
+	Config{Source: reports{"orders": report}, FromOutside: true}.ServeCluster(w, r)
 	if body := w.Body.String(); !json.Valid(w.Body.Bytes()) || !strings.Contains(body, "`ferryman unfreeze --cluster orders`") {
 		t.Errorf("got %s", body)
 	}

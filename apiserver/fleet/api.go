@@ -56,6 +56,10 @@ type Fleet struct {
 	Clusters []Summary `json:"clusters"`
 }
 
+// CodeSharedTokens is the server's problem until `ferryman api-server enroll` has replaced the
+// tokens that older invitations contain.
+const CodeSharedTokens = "shared-tokens"
+
 // Health is the server's verdict on a cluster.
 type Health string
 

@@ -13,7 +13,17 @@ const (
 	PathDesiredFile = "/desired_file"
 	// PathLeaderless takes the report of an agent that has no Raft leader.
 	PathLeaderless = "/leaderless"
+	// PathGrants lists the Grants, and takes a new one. PathRevocations takes a Revocation, and
+	// returns the Grants that it has ended. Below PathServer, they concern all clusters.
+	PathGrants      = "/grants"
+	PathRevocations = "/revocations"
 )
+
+// PathServer precedes the paths that concern the whole server.
+const PathServer = "/api/v1"
+
+// PathAdministrators takes an Enrollment, and returns Tokens.
+const PathAdministrators = "/api/v1/administrators"
 
 // PathViewerToken lets the administrator read and replace the viewers' token.
 const PathViewerToken = "/api/v1/viewer_token"

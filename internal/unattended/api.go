@@ -17,7 +17,7 @@ import (
 
 // The routes below a cluster's URL.
 const (
-	PathSetup       = "/setup"        // for the administrator: PUT an Order, GET its Progress, or DELETE
+	PathSetup       = "/setup"        // for a person: PUT an Order, GET its Progress, or DELETE
 	PathTicket      = "/ticket"       // for a new host: POST a Claim, and get a Host
 	PathJoinRequest = "/join_request" // for a member: POST a Poll, and get a JoinRequest
 	PathJoinToken   = "/join_token"   // for a member: POST a JoinToken
@@ -96,6 +96,8 @@ type Progress struct {
 	Kept []string `json:"kept,omitempty"`
 	// Operators are the keys that the cluster accepts, according to its last report.
 	Operators []model.OperatorKey `json:"operators,omitempty"`
+	// Administrators are the server's. A new cluster must accept their keys.
+	Administrators []model.OperatorKey `json:"administrators,omitempty"`
 	// OtherPassword is that of the first host's Claim.
 	OtherPassword bool `json:"otherPassword,omitempty"`
 	// Package and Networks are those of the cluster's new hosts.

@@ -1,6 +1,13 @@
 package unattended
 
-import "ferryman/model"
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"strings"
+
+	"ferryman/model"
+)
 
 const (
 	// PathReattach is below a cluster's URL. The administrator PUTs a Reattachment there.
@@ -34,6 +41,16 @@ type Keyring struct {
 	Restored bool `json:"restored,omitempty"`
 }
 
+// Derive returns a secret that only the holders of Key know.
+func (k Keyring) Derive(purpose ...string) []byte {
+	mac := hmac.New(sha256.New, []byte(k.Key))
+	mac.Write([]byte(strings.Join(purpose, "\n")))
+	return mac.Sum(nil)
+}
+
+// EnrollmentToken returns the bearer token that enrolls an administrator.
+func (k Keyring) EnrollmentToken() string { return hex.EncodeToString(k.Derive("enrollment")) }
+
 // Reattachment is what a cluster has told its operator, for a restored server.
 type Reattachment struct {
 	Desired string `json:"desired"`
@@ -44,4 +61,6 @@ type Reattachment struct {
 	Joined []model.CreatedHost `json:"joined,omitempty"`
 	// UsedNames are all host names that the cluster knows.
 	UsedNames []string `json:"usedNames,omitempty"`
+	// Operators are the keys that the cluster accepts.
+	Operators []model.OperatorKey `json:"operators,omitempty"`
 }

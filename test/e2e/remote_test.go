@@ -176,7 +176,7 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 	alice.run(0, "", "operators add "+bob.run(0, "bob:", "operators key --name bob"))
 	bob.run(0, "", "operators revoke alice")
 	alice.run(refused, "revoked", "freeze")
-	bob.run(refused, "no key would remain", "operators revoke bob")
+	bob.run(refused, "your own key", "operators revoke bob")
 	if out := bob.run(0, "", "status -o json"); strings.Contains(out, "clusterKey") {
 		t.Error("the status has the cluster's key")
 	}

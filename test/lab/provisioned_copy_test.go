@@ -125,7 +125,8 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 		s.lab(t, "kill", host)
 	}
 	s.mustFail(t, "api", removeSource, "--no-backup")
-	s.operate(t, removeSource+" --no-backup")
+	s.mustFail(t, "api", removeSource+" --no-backup --yes", "--accept lost-writes")
+	s.operate(t, removeSource+" --no-backup --accept lost-writes")
 	if hosts := s.hosts(t); len(hosts) > 0 {
 		t.Fatalf("the hosts %v are left", hosts)
 	}
@@ -140,7 +141,8 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 		if got := redis("dev", "get greeting"); got != "hello" {
 			t.Errorf("the copy has %q", got)
 		}
-		s.operate(t, "ferryman clusters delete dev --confirm dev; ferryman clusters delete cache --confirm cache")
+		s.mustFail(t, "api", "ferryman clusters delete dev --confirm dev", "stop the clients", "--accept lost-writes")
+		s.operate(t, "for name in dev cache; do ferryman clusters delete $name --confirm $name --accept lost-writes; done")
 		if hosts := s.hosts(t); len(hosts) > 0 {
 			t.Errorf("the hosts %v are left", hosts)
 		}

@@ -190,7 +190,6 @@ func TestProvisionedSecrets(t *testing.T) {
 	}
 
 	access := guideBlocks(t, "fleet/many-clusters.md", "Giving a colleague access")
-	as := func(name string) string { return "export XDG_CONFIG_HOME=/srv/" + name + "\n" }
 	s.operate(t, access[0])
 	s.operate(t, as("alice")+access[1]+"ferryman backups create")
 	s.operate(t, as("bob")+strings.Replace(access[1], "alice", "bob", 1)+"ferryman review; ferryman backups list | grep -i full")
@@ -204,8 +203,8 @@ func TestProvisionedSecrets(t *testing.T) {
 		s.loseServer(t)
 		s.restoreServer(t)
 	})
-	s.operate(t, as("alice")+"ferryman context login new-login.json; ferryman rotate cluster-key")
-	// The restored server has a new token for viewers.
+	s.operate(t, as("alice")+"ferryman rotate cluster-key")
+	// The restored server knows the operators again, but not the viewers.
 	s.mustFail(t, "api", as("bob")+"ferryman backups list", "token")
 	s.operate(t, "ferryman operators invite bob --read-only >bob.json\n"+as("bob")+"ferryman context import --replace bob.json; ferryman backups list")
 

@@ -32,20 +32,15 @@ func TestServerLossPostgreSQL(t *testing.T) {
 		return err
 	})
 
-	const asAlice = "XDG_CONFIG_HOME=/srv/alice "
-	s.operate(t, "ferryman operators invite alice >alice.json; "+asAlice+"ferryman context import alice.json")
+	s.invite(t, "alice", "")
+	s.invite(t, "viewer", "--read-only")
 	s.operate(t, "ferryman rotate password >new-password; ferryman rotate cluster-key")
 	rotation := guideBlocks(t, "security/rotation.md", "The administrator's token")
-	s.operate(t, rotation[0]+"ferryman nodes")
-	s.mustFail(t, "api", asAlice+"ferryman nodes", "token")
-	s.operate(t, asAlice+rotation[1]+asAlice+"ferryman nodes")
-
-	const asViewer = "XDG_CONFIG_HOME=/srv/viewer "
-	const inviteViewer = "ferryman operators invite viewer --read-only >viewer.json; " + asViewer +
-		"ferryman context import --replace viewer.json; " + asViewer + "ferryman nodes"
-	s.operate(t, inviteViewer)
-	s.operate(t, guideBlocks(t, "security/rotation.md", "The viewers' token")[0])
-	s.mustFail(t, "api", asViewer+"ferryman nodes", "token")
+	s.operate(t, "cp /var/lib/ferryman-api-server/admin-token .")
+	s.operate(t, rotation[0]+guideBlocks(t, "security/rotation.md", "The viewers' token")[0]+"ferryman nodes")
+	s.mustFail(t, "api", listWithToken+"/srv/admin-token", "token")
+	s.operate(t, as("pipeline")+rotation[1]+listWithToken+"pipeline/ferryman/servers/*.token")
+	s.operate(t, as("alice")+"ferryman nodes\n"+as("viewer")+"ferryman nodes")
 
 	s.loseServer(t)
 	s.mustFail(t, "api", "ferryman api-server restore </srv/token.json", "not a recovery file")
@@ -54,10 +49,10 @@ func TestServerLossPostgreSQL(t *testing.T) {
 	s.operate(t, strings.Replace(commands[0], "login.json", "other.json", 1))
 	s.mustFail(t, "api", "cd /srv; XDG_CONFIG_HOME=/srv/bob "+strings.Replace(commands[1], "login.json", "other.json", 1), "is running")
 	s.restoreServer(t)
-	s.mustFail(t, "api", asAlice+"ferryman nodes", "token")
-	s.operate(t, rotation[0]+asAlice+rotation[1]+asAlice+"ferryman nodes")
-	s.mustFail(t, "api", asViewer+"ferryman nodes", "token")
-	s.operate(t, inviteViewer)
+	s.operate(t, as("alice")+"ferryman nodes")
+	s.operate(t, "ferryman operators --everywhere | grep -c administrator | grep -x 1") // not the mistaken server's
+	s.mustFail(t, "api", as("viewer")+"ferryman nodes", "token")
+	s.invite(t, "viewer", "--read-only")
 	s.operate(t, commands[1]) // changes nothing
 
 	s.operate(t, quickRollouts)
@@ -100,23 +95,102 @@ ferryman api-server restore --provisioner /usr/local/bin/running --package ferry
 	}
 }
 
-// TestServerLossAfterUpgrade begins with a server and a Redis cluster of the last release, and
-// upgrades only the server.
+// TestServerLossAfterUpgrade begins with a server, two teams' Redis clusters and the invitations of
+// the last release, and upgrades only the server.
 func TestServerLossAfterUpgrade(t *testing.T) {
 	s := newProvisionedCluster(t, "cache")
 	s.run(t, "api", "mv /srv/ferryman_*.deb /root/")
 	s.copy(t, "api", "/srv/ferryman_0.1.0_amd64.deb", os.Getenv("FERRYMAN_RELEASED_DEB"))
 	s.run(t, "api", "dpkg -i /srv/ferryman_*.deb")
 	s.setUpServer(t, "/usr/local/bin/provisioner")
-	s.operate(t, s.guide(t, "Redis and NDB Cluster")[0])
+	create := strings.TrimSpace(s.guide(t, "Redis and NDB Cluster")[0])
+	s.operate(t, strings.Replace(create, "cache", "billing", 1)+" --nodes 1")
+	s.invite(t, "dave", "")
+	s.operate(t, create)
+	s.invite(t, "carol", "")
+	s.invite(t, "erin", "")
+	s.invite(t, "vic", "--read-only")
+	s.operate(t, "ferryman operators revoke carol; cp /usr/bin/ferryman released")
+
+	// The upgrade itself revokes nothing.
 	s.run(t, "api", "dpkg -i /root/ferryman_*.deb")
 	s.setUpServer(t, "/usr/local/bin/provisioner")
-	s.operate(t, "ferryman rotate admin-token >token.json")
+	harness.Slow.Until(t, "the agents have found the server", func() error {
+		_, err := s.try("api", "sh", "-c", "ferryman nodes && ferryman nodes --context billing && "+as("vic")+"ferryman nodes")
+		return err
+	})
+	s.operate(t, as("erin")+"./released nodes; ferryman nodes\n"+as("vic")+"ferryman nodes")
+	s.mustFail(t, "api", "ferryman review", "api-server enroll")
+	s.mustFail(t, "api", as("carol")+deleteBilling, "nothing was deleted")
+	s.operate(t, as("carol")+"ferryman rotate admin-token >stolen.json")
+
+	s.operate(t, guideBlocks(t, "reference/access.md", "Upgrading from 0.7.0")[0])
+	s.operate(t, `! ferryman review | grep enroll || exit 1
+for name in admin viewer; do sed -n "s/.*${name}Token.: .\([A-Z0-9]*\).*/\1/p" tokens.json >new-$name; `+listWithToken+`new-$name; done`)
+	s.mustFail(t, "api", as("carol")+"ferryman clusters", "token")
+	s.mustFail(t, "api", as("vic")+"ferryman nodes", "token")
+	s.checkTeamsApart(t)
 
 	s.loseServer(t)
 	s.restoreServer(t)
+	s.operate(t, as("erin")+"ferryman nodes")
+	for _, revoked := range []string{"carol", "frank"} {
+		s.mustFail(t, "api", as(revoked)+"ferryman nodes", "rejected")
+	}
 	s.operate(t, quickRollouts)
 	s.replaceByFailure(t, harness.Replicas(s.awaitReplaced(t))[0])
+}
+
+const (
+	listWithToken = "ferryman clusters --api-server https://api:7480 --ca-file /etc/ferryman/api-server/ca.pem --token-file "
+	deleteBilling = "ferryman clusters delete billing --confirm billing --no-backup --accept lost-writes"
+)
+
+// as begins the commands of a colleague, who has another computer.
+func as(name string) string { return "export XDG_CONFIG_HOME=/srv/" + name + "\n" }
+
+// invite gives a colleague a context for the current cluster.
+func (s *provisionedCluster) invite(t *testing.T, name, flags string) {
+	t.Helper()
+	s.operate(t, fmt.Sprintf("ferryman operators invite %s %s >%[1]s.json\n%[3]sferryman context import --replace %[1]s.json; ferryman nodes",
+		name, flags, as(name)))
+}
+
+// checkTeamsApart has erin and vic of cache try billing, revokes frank on both clusters, and has
+// dave delete billing.
+func (s *provisionedCluster) checkTeamsApart(t *testing.T) {
+	t.Helper()
+	s.invite(t, "vic", "--read-only")
+	s.invite(t, "frank", "")
+	s.operate(t, "ferryman operators invite frank --context billing >frank.json\n"+as("frank")+"ferryman context import frank.json; ferryman nodes")
+	s.operate(t, "! grep -Ff new-admin -f new-viewer frank.json vic.json || exit 1")
+	for _, name := range []string{"erin", "vic"} {
+		s.operate(t, as(name)+"ferryman clusters >list; grep cache list; ! grep billing list || exit 1")
+		s.mustFail(t, "api", as(name)+"ferryman status --cluster billing", "of cluster billing")
+		s.mustFail(t, "api", as(name)+"ferryman rotate admin-token", "administrator")
+	}
+	s.mustFail(t, "api", as("erin")+deleteBilling, "no operator of cluster billing")
+	s.mustFail(t, "api", as("erin")+"ferryman clusters copy cache dev --to latest", "erin")
+	s.mustFail(t, "api", as("erin")+"ferryman desired set dns.members=billing-all."+dnsZone, "belongs to cluster billing")
+	s.mustFail(t, "api", as("erin")+"ferryman operators revoke root", "is an administrator")
+	s.mustFail(t, "api", as("erin")+"ferryman operators revoke frank --everywhere", "not an administrator")
+	s.operate(t, as("erin")+"ferryman desired set rollout.bake=2s; ferryman operators revoke vic; ferryman events | grep 'erin.*desired state'")
+	s.mustFail(t, "api", as("vic")+"ferryman nodes", "token")
+
+	s.operate(t, "ferryman operators --everywhere; ferryman operators revoke frank --everywhere")
+	for _, cluster := range []string{"cache", "billing"} {
+		s.mustFail(t, "api", as("frank")+"ferryman nodes --context "+cluster, "revoked")
+		s.operate(t, "ferryman operators --context "+cluster+" >list; ! grep frank list || exit 1")
+	}
+
+	// Root on the server enrolls a second administrator, whom the first adds to the clusters.
+	s.operate(t, `key=$(`+as("grace")+`ferryman operators key --name grace)
+ferryman api-server enroll "$key"; ferryman api-server enroll --login login.json "$key"
+`+as("grace")+"ferryman nodes --api-server https://api:7480 --ca-file /etc/ferryman/api-server/ca.pem --cluster billing --operator-key grace/ferryman/operator.key")
+
+	s.operate(t, as("dave")+"ferryman clusters delete billing --confirm billing --accept lost-writes")
+	s.operate(t, "ferryman context remove billing; journalctl -q -o cat -u ferryman-api-server >log; "+
+		"grep 'deleting the cluster.*dave' log; grep 'replaced the desired state.*erin' log")
 }
 
 // createDuringRestarts runs the command, and kills the server while it is creating the first host

@@ -217,8 +217,8 @@ func ExplainServer(err error) error {
 	case status == nil || !source.Unheard(err):
 		return Exit(ExitCode(err), err)
 	case status.Code == http.StatusUnauthorized:
-		return Exitf(ExitRefused, "the api-server requires its administrator's token, in --token-file or the context; "+
-			"if it has been replaced, save the new one with `ferryman context login`")
+		return Exitf(ExitRefused, "the api-server has rejected the request: %s; ask an operator for an invitation, or "+
+			"save the administrator's current token with `ferryman context login`", status.Text)
 	case errors.Is(err, model.ErrUnsupported):
 		return Exitf(ExitFailed, "the api-server has no such cluster, or is too old to pass on commands: %w", err)
 	case status.Code/100 == 4:

@@ -98,6 +98,9 @@ func NewRoot(version string) *cobra.Command {
 		context.AddCommand(changes.ContextLoginCommand())
 	}
 	add("servers", "Servers and demo:", servers.Commands(version))
+	if server, _, err := root.Find([]string{"api-server"}); err == nil {
+		server.AddCommand(changes.APIServerEnrollCommand(servers.LocateAPIServer))
+	}
 	root.AddCommand(append(patronictlCommands(), manCommand(), versionCommand(version), exitCodesTopic())...)
 	return root
 }

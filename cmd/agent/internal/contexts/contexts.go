@@ -3,16 +3,20 @@
 package contexts
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
+	"net/url"
 	"os"
 	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/agent/source"
 	"ferryman/internal/host/atomicfile"
@@ -27,7 +31,7 @@ type Context struct {
 	Server string `json:"server"`
 	// Cluster is the cluster's name on the server. It may be empty if the server has only one.
 	Cluster string `json:"cluster,omitempty"`
-	// TokenFile holds the administrator's token, or the viewer's.
+	// TokenFile holds the administrator's token or a viewer's. An operator needs none.
 	TokenFile string `json:"tokenFile,omitempty"`
 	// CAFile verifies the server. If it is empty, the system's CAs do.
 	CAFile string `json:"caFile,omitempty"`
@@ -141,7 +145,41 @@ func (c Context) OfSameServer() ([]Context, error) {
 
 // Remote returns the settings of a connection to c's server.
 func (c Context) Remote() source.Remote {
-	return source.Remote{URL: c.Server, TokenFile: c.TokenFile, CAFile: c.CAFile}
+	r := source.Remote{URL: c.Server, TokenFile: c.TokenFile, CAFile: c.CAFile}
+	if c.KeyFile != "" {
+		r.Sign = c.sign
+	}
+	return r
+}
+
+// sign proves to the server that a request is from the holder of c's key.
+func (c Context) sign(r *http.Request, body []byte) error {
+	operator, err := remote.ReadOperator(c.KeyFile)
+	if err != nil && c.TokenFile != "" { // the token may suffice
+		return nil
+	}
+	base, invalid := url.Parse(c.Server)
+	if err = cmp.Or(err, invalid); err != nil {
+		return err
+	}
+	signature, err := operator.SignRequest(remote.Request{Host: r.URL.Hostname(), Method: r.Method, BodyDigest: remote.Digest(body),
+		Target: strings.TrimPrefix(r.URL.Path, strings.TrimRight(base.Path, "/")) + "?" + r.URL.RawQuery}, time.Now())
+	r.Header.Set(remote.HeaderSignature, signature)
+	return err
+}
+
+// ForCluster returns the saved operator's context for a cluster on c's server, or else c's own
+// credentials for that cluster.
+func (c Context) ForCluster(name string) Context {
+	if c.Cluster == name {
+		return c
+	}
+	saved, _ := c.OfSameServer() // c will do
+	if i := slices.IndexFunc(saved, func(s Context) bool { return s.Cluster == name && s.KeyFile != "" }); i >= 0 {
+		return saved[i]
+	}
+	c.Cluster = name
+	return c
 }
 
 // Current returns the name of the current context, or "".

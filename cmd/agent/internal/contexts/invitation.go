@@ -14,17 +14,18 @@ type Invitation struct {
 	Server  string `json:"server"`
 	Cluster string `json:"cluster,omitempty"`
 	CA      string `json:"ca,omitempty"`
-	Token   string `json:"token"`
+	// Token is a viewer's own. In an invitation from 0.7.0 it is one that the server's users share.
+	Token string `json:"token,omitempty"`
 	// Key is the new operator's private key. It and Fingerprint are empty for a read-only context.
 	Key         string `json:"key,omitempty"`
 	Fingerprint string `json:"fingerprint,omitempty"`
 }
 
-// NewInvitation returns an invitation to c's cluster, with c's token and no key.
+// NewInvitation returns an invitation to c's cluster, without any credentials.
 func (c Context) NewInvitation() (in Invitation, err error) {
 	in = Invitation{Name: c.Name, Server: c.Server, Cluster: c.Cluster}
-	if in.Token, err = source.ReadToken(c.TokenFile); err != nil || c.CAFile == "" {
-		return in, err
+	if c.CAFile == "" {
+		return in, nil
 	}
 	ca, err := os.ReadFile(c.CAFile)
 	in.CA = string(ca)
@@ -34,8 +35,8 @@ func (c Context) NewInvitation() (in Invitation, err error) {
 // Save stores the invitation as the current context. Its files are its own, so that a viewer's
 // token never replaces the administrator's in another context.
 func (in Invitation) Save() (err error) {
-	if !source.ValidName(in.Name) || in.Server == "" || in.Token == "" {
-		return fmt.Errorf("%w: the invitation lacks a valid name, the server or the token", model.ErrInvalid)
+	if !source.ValidName(in.Name) || in.Server == "" || in.Token+in.Key == "" {
+		return fmt.Errorf("%w: the invitation lacks a valid name, the server, or a key or token", model.ErrInvalid)
 	}
 	c := Context{Name: in.Name, Server: in.Server, Cluster: in.Cluster}
 	store := func(path *string, suffix, content string) {
@@ -43,7 +44,7 @@ func (in Invitation) Save() (err error) {
 			*path, err = Write([]byte(content), "invitations", in.Name+suffix)
 		}
 	}
-	store(&c.TokenFile, ".token", in.Token+"\n")
+	store(&c.TokenFile, ".token", in.Token)
 	store(&c.CAFile, ".pem", in.CA)
 	store(&c.KeyFile, ".key", in.Key)
 	if err == nil && in.Key != "" {

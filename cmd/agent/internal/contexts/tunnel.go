@@ -53,7 +53,9 @@ func OpenTunnel(to Context, node string, timeout time.Duration) (_ *Tunnel, err 
 		return nil, err
 	}
 	t.identity, t.expected = known.Identity, known.Expected
-	t.api, err = source.NewClient(source.Remote{URL: to.Server, TokenFile: to.TokenFile, CAFile: to.CAFile, Timeout: timeout})
+	server := to.Remote()
+	server.Timeout = timeout
+	t.api, err = source.NewClient(server)
 	return t, err
 }
 
@@ -162,11 +164,28 @@ func (t *Tunnel) DesiredFile(ctx context.Context) (f remote.DesiredFile, err err
 	return f, err
 }
 
-// ViewerToken returns the server's token for read-only access.
-func (t *Tunnel) ViewerToken(ctx context.Context) (string, error) {
-	var viewer fleet.SignIn
-	err := t.api.Get(ctx, remote.PathViewerToken, nil, &viewer)
-	return viewer.Token, err
+// Grants returns who has a role on the cluster according to the server, or on any cluster.
+func (t *Tunnel) Grants(ctx context.Context, everywhere bool) (all []remote.Grant, err error) {
+	err = t.exchangeGrants(ctx, everywhere, http.MethodGet, remote.PathGrants, nil, &all)
+	return all, err
+}
+
+// Grant has the server give a role on the cluster.
+func (t *Tunnel) Grant(ctx context.Context, g remote.Grant) error {
+	return t.exchange(ctx, http.MethodPost, remote.PathGrants, 0, g, nil)
+}
+
+// Revoke has the server end a person's roles on the cluster, or on all. It returns those grants.
+func (t *Tunnel) Revoke(ctx context.Context, v remote.Revocation, everywhere bool) (ended []remote.Grant, err error) {
+	err = t.exchangeGrants(ctx, everywhere, http.MethodPost, remote.PathRevocations, v, &ended)
+	return ended, err
+}
+
+func (t *Tunnel) exchangeGrants(ctx context.Context, everywhere bool, method, route string, in, out any) error {
+	if everywhere {
+		return t.api.Exchange(ctx, method, remote.PathServer+route, 0, in, out)
+	}
+	return t.exchange(ctx, method, route, 0, in, out)
 }
 
 // Publish replaces that file. It returns model.ErrConflict unless the file has the old text.

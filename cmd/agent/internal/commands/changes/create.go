@@ -26,6 +26,7 @@ import (
 	"ferryman/cmd/agent/internal/support/edit"
 	"ferryman/dbhooks/builtin"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/remote"
 	"ferryman/internal/unattended"
 	"ferryman/model"
 )
@@ -154,7 +155,7 @@ func (k *clusterCreator) run() error {
 		return cli.Usage("--package %q is not a server package of engine %s; extensions belong in database.packages",
 			name, doc.Database.Engine)
 	}
-	if order.Settings, err = k.hostSettings(p.Operators); err != nil {
+	if order.Settings, err = k.hostSettings(p); err != nil {
 		return err
 	}
 	resumes := p.Incomplete && order.Replaces == p.Former
@@ -348,18 +349,22 @@ func (k *clusterCreator) productionDefaults() string {
 }
 
 // hostSettings returns what the server gives to every host. It creates a missing operator's key.
-// A replacement keeps the operators of the old cluster.
-func (k *clusterCreator) hostSettings(operators []model.OperatorKey) (s unattended.Settings, err error) {
+// The cluster accepts the administrators, and a replacement also the operators of the old cluster.
+func (k *clusterCreator) hostSettings(p unattended.Progress) (s unattended.Settings, err error) {
 	s = k.settings
 	s.Files = map[string][]byte{}
-	var public model.OperatorKey
-	if k.context.KeyFile, public, err = contexts.EnsureKey(); err != nil {
-		return s, err
-	}
 	if !k.fromBackups {
-		operators = nil
+		p.Operators = nil
 	}
-	s.SetOperators(model.Remote{Added: []model.OperatorKey{public}}.Operators(operators))
+	keys := model.Remote{Added: p.Administrators}.Operators(p.Operators)
+	if own, err := remote.ReadOperator(k.context.KeyFile); err != nil || !own.Key("").In(keys) {
+		path, public, err := contexts.EnsureKey()
+		if err != nil {
+			return s, err
+		}
+		k.context.KeyFile, keys = path, model.Remote{Added: []model.OperatorKey{public}}.Operators(keys)
+	}
+	s.SetOperators(keys)
 	if k.context.CAFile != "" {
 		ca, err := os.ReadFile(k.context.CAFile)
 		if s.CA = string(ca); err != nil {

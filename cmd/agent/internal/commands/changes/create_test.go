@@ -40,7 +40,7 @@ func TestReplacementKeepsTheOperators(t *testing.T) {
 	bob := model.OperatorKey("bob:" + strings.Repeat("A", 43))
 	for _, fromBackups := range []bool{false, true} {
 		k := clusterCreator{fromBackups: fromBackups}
-		s, err := k.hostSettings([]model.OperatorKey{bob})
+		s, err := k.hostSettings(unattended.Progress{Operators: []model.OperatorKey{bob}})
 		if keys := s.Operators(); err != nil || len(keys) == 0 || bob.In(keys) != fromBackups {
 			t.Errorf("with --from-backups=%t: got %v, %v", fromBackups, keys, err)
 		}

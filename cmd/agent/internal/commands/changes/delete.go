@@ -13,11 +13,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"ferryman/agent/rpc"
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/contexts"
 	"ferryman/cmd/agent/internal/support/edit"
 	"ferryman/cmd/agent/internal/support/onhost"
+	"ferryman/dbhooks/builtin"
+	"ferryman/internal/remote"
 	"ferryman/internal/unattended"
 	"ferryman/model"
 	"ferryman/render"
@@ -39,7 +42,11 @@ func ClustersDeleteCommand() *cobra.Command {
 	c := &cobra.Command{Use: "delete CLUSTER", Short: "Delete a cluster and its hosts, and keep its backups", Args: cobra.ExactArgs(1),
 		Long: `Take a last backup of a cluster from "ferryman clusters create" or "copy", and test its restore.
 Then stop the databases, and remove the DNS names, the hosts, the api-server's secrets and your
-contexts. Redis and NDB Cluster lose what is written after that backup, so stop their clients first.
+contexts.
+
+If writes can be lost, the command asks, and a script must pass --accept lost-writes. That is so
+with --no-backup, with backups.verifyEvery: never, and for Redis and NDB Cluster, whose clients
+you should stop first.
 
 The backups are kept, and no longer expire. Their key and CLUSTER-desired.yaml are saved on your
 computer, and the command prints how to restore them. Repeat it after an interruption.`,
@@ -53,6 +60,7 @@ computer, and the command prints how to restore them. Repeat it after an interru
 	k.addContextFlag(c)
 	f.StringVar(&k.confirmed, "confirm", "", "the cluster's `name` again, instead of typing it")
 	f.BoolVar(&k.noBackup, "no-backup", false, "delete a cluster that cannot take a backup, and lose what its backups lack")
+	k.costs.AddFlags(c, "do not ask about costs; the name must still be confirmed")
 	return c
 }
 
@@ -98,9 +106,6 @@ func (k *clusterDeleter) delete() error {
 
 func (k *clusterDeleter) confirm(p unattended.Progress) error {
 	if k.confirmed == "" && cli.IsTerminal(k.cmd.InOrStdin()) {
-		if k.noBackup {
-			cli.Say(k.cmd, "warning: no last backup will be taken")
-		}
 		cli.Say(k.cmd, "Cluster %s on %s will be stopped, and its hosts destroyed. Type %s to confirm:", cmp.Or(p.ID, k.name), k.context.Server, k.name)
 		_, _ = fmt.Fscanln(k.cmd.InOrStdin(), &k.confirmed) // no answer confirms nothing
 	}
@@ -117,6 +122,11 @@ func (k *clusterDeleter) retire(p unattended.Progress) error {
 		return err
 	}
 	b := backupsEnabler{Console: k.console(), yes: true}
+	if err := k.checkKey(b.Console); err != nil {
+		return err
+	} else if err := k.costs.ConfirmCosts(k.cmd, k.costOfDeletion(doc), cli.Prompt{Question: "Delete the cluster anyway?"}); err != nil {
+		return err
+	}
 	hasNames, isSaved := p.ID != "" && len(doc.DNS.Names()) > 0, false
 	if p.ID == "" {
 		err = errors.New("the cluster has not reported to the api-server")
@@ -147,6 +157,40 @@ func (k *clusterDeleter) retire(p unattended.Progress) error {
 		return nil
 	}
 	return k.saveDeleted(p, doc, "")
+}
+
+// checkKey fails if the cluster answers, but refuses the caller or is another one. Such a cluster
+// is not broken, so --no-backup does not apply.
+func (k *clusterDeleter) checkKey(console cli.Console) error {
+	var refusal error
+	_ = console.Call(k.cmd, func(ctx context.Context, _ *rpc.ControlClient) error { // retire reports the others
+		_, _, refusal = console.Tunnel.Greet(ctx)
+		return nil
+	})
+	if console.Tunnel == nil {
+		return cli.Usage("nothing was deleted, because you have no operator's key; see `ferryman operators --help`")
+	} else if errors.Is(refusal, model.ErrRefused) || errors.Is(refusal, remote.ErrOtherCluster) || errors.Is(refusal, source.ErrUnauthorized) {
+		return cli.Exitf(cli.ExitRefused, "nothing was deleted: %w", cli.ExplainServer(refusal))
+	}
+	return nil
+}
+
+// costOfDeletion returns a cost unless a verified backup will have every write.
+func (k *clusterDeleter) costOfDeletion(doc model.Document) []model.Cost {
+	var loss string
+	switch {
+	case k.noBackup:
+		loss = "no last backup will be taken, so what the backups lack will be lost"
+	case doc.Backups == nil: // preserve refuses that
+		return nil
+	case doc.Backups.VerifyEvery == model.Never:
+		loss = "backups.verifyEvery is never, so the last backup will not be tested, and the data may be lost"
+	case !builtin.Resolve(doc.Database.Engine).ArchivesLog:
+		loss = "writes after the last backup has begun will be lost, so stop the clients first"
+	default:
+		return nil
+	}
+	return []model.Cost{{Kind: model.CostLostWrites, Message: loss}}
 }
 
 // preserve takes the last backup, and then saves what a restore needs.

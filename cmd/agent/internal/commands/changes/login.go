@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"ferryman/cmd/agent/internal/contexts"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/host/hostfs"
+	"ferryman/internal/remote"
 	"ferryman/internal/unattended"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -47,17 +49,13 @@ func retryWhileUnavailable(c *cobra.Command, request func(context.Context) error
 func ContextLoginCommand() *cobra.Command {
 	return &cobra.Command{Use: "login FILE", Short: "Save a new administrator's token in the contexts of its api-server",
 		Long: `Read the output of "ferryman rotate admin-token", "ferryman api-server setup" or "ferryman api-server
-restore". Contexts that have an operator key and an outdated token get the new token.`,
+restore". Contexts that have an operator key and an outdated token get the new token. The last two
+are recovery files, which also enroll your key as an administrator's.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			login, err := readLogin(c, args[0])
 			if err == nil {
-				err = tryLogin(c, login)
-			}
-			if errors.Is(err, source.ErrUnauthorized) {
-				return errOutdatedLogin(args[0])
-			} else if err == nil {
-				_, err = storeLogin(c, login)
+				_, err = useLogin(c, args[0], login)
 			}
 			return err
 		}}
@@ -92,16 +90,59 @@ func loginOrContext(c *cobra.Command, path, name string) (to contexts.Context, e
 	if err != nil {
 		return to, err
 	}
-	if err = tryLogin(c, login); errors.Is(err, source.ErrUnauthorized) { // it has been rotated since
+	if err := tryLogin(c, login); errors.Is(err, source.ErrUnauthorized) { // it has been rotated since
 		saved, _ := contexts.Path("servers", loginName(login)+".token")
-		if login.Token, err = source.ReadToken(saved); err != nil || tryLogin(c, login) != nil {
-			err = errOutdatedLogin(path)
+		if token, err := source.ReadToken(saved); err == nil {
+			login.Token = token
 		}
-	}
-	if err != nil {
+	} else if err != nil {
 		return to, err
 	}
-	return storeLogin(c, login)
+	return useLogin(c, path, login)
+}
+
+// useLogin stores a login, and returns a context for its server. With a recovery file it enrolls
+// the user's key, and then needs no valid token.
+func useLogin(c *cobra.Command, path string, login unattended.Login) (to contexts.Context, err error) {
+	rejected := tryLogin(c, login)
+	if rejected != nil && !errors.Is(rejected, source.ErrUnauthorized) {
+		return to, rejected
+	}
+	var keyFile string
+	if login.Recovery != nil {
+		own, key, err := contexts.EnsureKey()
+		if err == nil {
+			_, err = sendEnrollment(c, login, remote.Enrollment{Key: key})
+		}
+		if err == nil {
+			keyFile = own
+		} else if !errors.Is(err, model.ErrUnsupported) && !errors.Is(err, source.ErrUnauthorized) { // another or older server
+			return to, cli.ExplainServer(err)
+		}
+	}
+	if rejected != nil && keyFile == "" {
+		return to, errOutdatedLogin(path)
+	} else if rejected != nil {
+		login.Token = ""
+	}
+	to, err = storeLogin(c, login)
+	to.KeyFile = keyFile
+	return to, err
+}
+
+// sendEnrollment authenticates with the login's recovery key.
+func sendEnrollment(c *cobra.Command, login unattended.Login, e remote.Enrollment) (tokens remote.Tokens, err error) {
+	login.Token = login.Recovery.Keyring.EnrollmentToken()
+	err = withLogin(login, func(settings source.Remote) error {
+		server, err := source.NewClient(settings)
+		if err != nil {
+			return err
+		}
+		return retryWhileUnavailable(c, func(ctx context.Context) error {
+			return server.Exchange(ctx, http.MethodPost, remote.PathAdministrators, 0, e, &tokens)
+		})
+	})
+	return tokens, err
 }
 
 // explainRejection says why the api-server has rejected the token of a context. It returns other
@@ -111,7 +152,7 @@ func explainRejection(to contexts.Context, err error) error {
 	case !errors.Is(err, source.ErrUnauthorized):
 		return err
 	case to.Name != "" && to.KeyFile == "":
-		return cli.Usage("context %s is read-only, and this command requires the administrator's token; see "+
+		return cli.Usage("context %s is read-only, and this command requires an operator or administrator; see "+
 			"`ferryman operators --help`", to.Name)
 	}
 	return cli.ExplainServer(err)
@@ -122,19 +163,25 @@ func loginName(login unattended.Login) string {
 	return u.Host
 }
 
-// storeLogin stores a working token and the CA with the user's other settings. Operators' contexts
-// whose own token no longer works get this one; a viewer's context never does.
+// storeLogin stores the CA and a working token, if any, with the user's other settings. Operators'
+// contexts whose own token no longer works get this one; a viewer's context never does.
 func storeLogin(c *cobra.Command, login unattended.Login) (to contexts.Context, err error) {
-	to.Server = login.Server
-	if to.TokenFile, err = contexts.Write([]byte(login.Token+"\n"), "servers", loginName(login)+".token"); err == nil && login.CA != "" {
+	if to.Server = login.Server; login.CA != "" {
 		to.CAFile, err = contexts.Write([]byte(login.CA), "servers", loginName(login)+".pem")
 	}
+	if err != nil || login.Token == "" {
+		return to, err
+	}
+	to.TokenFile, err = contexts.Write([]byte(login.Token+"\n"), "servers", loginName(login)+".token")
 	if err != nil {
 		return to, err
 	}
 	saved, err := to.OfSameServer()
 	for _, other := range saved {
-		if other.KeyFile != "" && other.TokenFile != to.TokenFile && errors.Is(tryServer(c, other.Remote()), source.ErrUnauthorized) {
+		unsigned := other.Remote()
+		unsigned.Sign = nil
+		if other.KeyFile != "" && other.TokenFile != "" && other.TokenFile != to.TokenFile &&
+			errors.Is(tryServer(c, unsigned), source.ErrUnauthorized) {
 			other.TokenFile = to.TokenFile
 			err = errors.Join(err, contexts.Store(other))
 		}
@@ -143,6 +190,11 @@ func storeLogin(c *cobra.Command, login unattended.Login) (to contexts.Context, 
 }
 
 func tryLogin(c *cobra.Command, login unattended.Login) error {
+	return withLogin(login, func(settings source.Remote) error { return tryServer(c, settings) })
+}
+
+// withLogin calls use with the settings of a login that is not stored.
+func withLogin(login unattended.Login, use func(source.Remote) error) error {
 	dir, err := os.MkdirTemp("", "ferryman-login")
 	if err != nil {
 		return err
@@ -156,7 +208,7 @@ func tryLogin(c *cobra.Command, login unattended.Login) error {
 	if err = cmp.Or(err, atomicfile.Create(remote.TokenFile, []byte(login.Token), 0o600)); err != nil {
 		return fmt.Errorf("cannot try the login: %w", err)
 	}
-	return tryServer(c, remote)
+	return use(remote)
 }
 
 func tryServer(c *cobra.Command, remote source.Remote) error {

@@ -116,6 +116,7 @@ func reattach(c *cobra.Command, server *source.Client, to contexts.Context) erro
 	if err != nil {
 		return err
 	}
+	a.Operators = local.Operators
 	if a.Record, err = onhost.ServerRecord.Call(ctx, nil, client, onhost.None{}); errors.Is(err, model.ErrUnsupported) {
 		err = nil // the recovery file has the records of older clusters
 	}

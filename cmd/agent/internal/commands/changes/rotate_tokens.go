@@ -21,9 +21,9 @@ func rotateAdminTokenCommand() *cobra.Command {
 	var flags cli.ServerFlags
 	c := &cobra.Command{Use: "admin-token", Short: "Replace the administrator's token of the api-server", Args: cobra.NoArgs,
 		Long: `Give the api-server a new administrator's token, save it in your contexts, and print it as a login.
-The old token stops working at once, so other operators need "ferryman context login" with that
-file. Clusters and viewers are not affected. The output is not a recovery file; keep the one that
-you have.`,
+The old token stops working at once, so pipelines that use it need "ferryman context login" with
+that file. Invited people and clusters are not affected. The output is not a recovery file; keep the
+one that you have.`,
 		Example: "ferryman rotate admin-token >token.json",
 		RunE: func(c *cobra.Command, _ []string) error {
 			to, server, err := openServer(c, &flags)
@@ -52,7 +52,7 @@ you have.`,
 			if err != nil {
 				return fmt.Errorf("the printed token may be in effect; save it with `ferryman context login`: %w", err)
 			}
-			cli.Say(c, "the new token is in use; other operators need it for `ferryman context login`")
+			cli.Say(c, "the new token is in use; pipelines need it for `ferryman context login`")
 			return nil
 		}}
 	flags.AddFlags(c)
@@ -63,8 +63,8 @@ you have.`,
 func rotateViewerTokenCommand() *cobra.Command {
 	var flags cli.ServerFlags
 	c := &cobra.Command{Use: "viewer-token", Short: "Replace the viewers' token of the api-server", Args: cobra.NoArgs,
-		Long: `Give the api-server a new token for viewers, and print it. All read-only invitations stop working at
-once, as do the dashboard sessions and metrics scrapers that use the old token.`,
+		Long: `Give the api-server a new token for viewers, and print it. The dashboard sessions and metrics scrapers
+that use the old token stop working at once. Personal tokens are not affected.`,
 		Example: "ferryman rotate viewer-token >viewer-token",
 		RunE: func(c *cobra.Command, _ []string) error {
 			_, server, err := openServer(c, &flags)
@@ -75,7 +75,7 @@ once, as do the dashboard sessions and metrics scrapers that use the old token.`
 			if err := putToken(c, server, remote.PathViewerToken, token); err != nil {
 				return cli.ExplainServer(err)
 			}
-			cli.Say(c, "the new token is in use; give it to your monitoring, and invite the remaining viewers again")
+			cli.Say(c, "the new token is in use; give it to your monitoring")
 			cli.ProtectOutput(c)
 			_, err = fmt.Fprintln(c.OutOrStdout(), token)
 			return err

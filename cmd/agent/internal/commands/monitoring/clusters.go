@@ -25,9 +25,9 @@ func clustersCommand() *cobra.Command {
 	var timeout time.Duration
 	var failOn string
 	c := &cobra.Command{Use: "clusters [CLUSTER...]", Short: "List the clusters of an api-server, the most urgent first",
-		Long: "List all clusters of an api-server, or the named ones. The health is critical, stale\n" +
-			"(no recent status), warning, busy or ok, and the list is in that order. Listing all\n" +
-			"clusters requires the viewer token.\n\nWith --fail-on, the command exits with 1 if a listed " +
+		Long: "List your clusters on an api-server, or the named ones. The health is critical, stale\n" +
+			"(no recent status), warning, busy or ok, and the list is in that order. Administrators\n" +
+			"and the viewers' token see all clusters.\n\nWith --fail-on, the command exits with 1 if a listed " +
 			"cluster has that health or a more\nurgent one.",
 		Example: "ferryman clusters --api-server https://api.example.com:7480 --token-file viewer-token",
 		Args:    cobra.ArbitraryArgs,

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"ferryman/agent/rpc"
+	"ferryman/apiserver/fleet"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/clients"
 	"ferryman/cmd/agent/internal/support/onhost"
@@ -33,6 +34,11 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 				}
 			}
 			findings, err := findRisks(c, &v)
+			if err == nil {
+				var more []review.Finding
+				more, err = reviewServer(c, &v)
+				findings = append(findings, more...)
+			}
 			findings = slices.DeleteFunc(findings, func(f review.Finding) bool { return slices.Contains(ignored, f.Topic) })
 			switch {
 			case err != nil:
@@ -53,6 +59,19 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 	v.AddFlags(c, false)
 	c.Flags().StringSliceVar(&ignored, "ignore", nil, "`topics` whose risks you accept, such as tls or zones")
 	return c
+}
+
+// reviewServer reports an api-server that has not been migrated, if the command works through one.
+func reviewServer(c *cobra.Command, v *view.Viewer) (findings []review.Finding, err error) {
+	problems, err := v.ServerProblems(c)
+	for _, p := range problems {
+		if p.Code == fleet.CodeSharedTokens {
+			findings = append(findings, review.Finding{Topic: "source",
+				Risk:   "invitations from before the upgrade contain the api-server's tokens, which give access to all clusters",
+				Remedy: "have its administrator run `ferryman api-server enroll --login login.json`"})
+		}
+	}
+	return findings, err
 }
 
 func findRisks(c *cobra.Command, v *view.Viewer) (findings []review.Finding, err error) {

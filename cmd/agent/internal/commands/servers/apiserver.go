@@ -63,6 +63,20 @@ func apiServerCommand() *cobra.Command {
 	return c
 }
 
+// LocateAPIServer returns where the api-server with that configuration has its files.
+func LocateAPIServer(path string) (apiserver.Config, error) {
+	cfg, err := config.LoadAPIServer(path, cli.Environment())
+	if err != nil {
+		return apiserver.Config{}, err
+	}
+	server := serverConfig(cfg, "")
+	if _, err := os.Stat(server.Store); err != nil && cfg.DataDir == filepath.Dir(cfg.File) { // the unit cannot write there
+		cfg.DataDir = apiServerData
+		server = serverConfig(cfg, "")
+	}
+	return server, nil
+}
+
 // serverConfig returns the settings that need no loading or checking. unitDir is the state
 // directory that systemd provides, if any.
 func serverConfig(cfg config.APIServer, unitDir string) apiserver.Config {

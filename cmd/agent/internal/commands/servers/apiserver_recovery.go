@@ -2,6 +2,7 @@ package servers
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -62,10 +63,15 @@ func offeredPackages() (names []string) {
 
 // restoreSecrets gives this host the identity of the lost server. It replaces that of a server
 // which has no clusters, such as one that was set up by mistake.
-func (s *serverSetup) restoreSecrets() error {
+func (s *serverSetup) restoreSecrets(ctx context.Context) error {
 	ca, _ := os.ReadFile(apiServerSecrets + "/ca.pem") // a new host has none
 	if tokens, _ := filepath.Glob(apiServerData + "/tokens/*.token"); len(tokens) > 0 && string(ca) != s.lost.CA {
 		return fmt.Errorf("%w: another api-server on this host has clusters, which would lose it; use a new host", model.ErrConflict)
+	}
+	if string(ca) != s.lost.CA { // another server's administrators must not inherit the clusters
+		if err := install(ctx, apiserver.RosterFile, []byte("{}")); err != nil {
+			return err
+		}
 	}
 	r := s.lost.Recovery
 	if err := dbca.Authority(s.lost.CA).SaveKey(apiServerSecrets, []byte(r.CAKey)); err != nil {

@@ -139,7 +139,7 @@ func (s *serverSetup) run(c *cobra.Command) (login unattended.Login, err error) 
 		return login, err
 	}
 	if s.lost.Recovery != nil {
-		if err := s.restoreSecrets(); err != nil {
+		if err := s.restoreSecrets(ctx); err != nil {
 			return login, err
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 func contextCommand() *cobra.Command {
 	c := &cobra.Command{Use: "context", Short: "List or change the saved ways to reach a cluster from outside", Args: cobra.NoArgs,
-		Long: `A context names an api-server, its token and CA, a cluster and your operator key. Commands use the
+		Long: `A context names an api-server and its CA, a cluster, and your key or token. Commands use the
 current context, unless this host is a node. --context and $FERRYMAN_CONTEXT select one anywhere.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			all, err := contexts.List()

@@ -3,6 +3,8 @@ package setup
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -20,18 +22,23 @@ func operatorsInviteCommand() *cobra.Command {
 	var k cli.Console
 	var readOnly bool
 	c := &cobra.Command{Use: "invite NAME", Short: "Print a file that gives a colleague a context", Args: cobra.ExactArgs(1),
-		Long: `Create a key for a new operator, add it to the cluster, and print it with the api-server's address,
-CA and administrator's token. Send the file securely; "ferryman context import" reads it.
+		Long: `Create a key for a new operator of this cluster, and print it with the api-server's address and
+CA. Send the file securely; "ferryman context import" reads it.
 
-With --read-only, the file has no key, and the viewers' token. That shows the reports of all
-clusters on the server, until "ferryman rotate viewer-token".`,
+With --read-only, the file has a personal token instead. That shows this cluster's reports, also in
+the dashboard, and replaces any earlier token of NAME for it.
+
+"ferryman operators revoke" withdraws either.`,
 		Example: "ferryman operators invite alice >alice.json",
 		RunE: func(c *cobra.Command, args []string) error {
 			to, err := k.Remote(c)
 			if err != nil {
 				return err
 			} else if to == nil {
-				return cli.Usage("an invitation is a copy of your own access to the api-server; pass --context")
+				return cli.Usage("an invitation names the api-server through which you work; pass --context")
+			}
+			if !remote.IsName(args[0]) {
+				return cli.Usage("name %q: expected up to 63 letters, digits and ._@-", args[0])
 			}
 			in, err := to.NewInvitation()
 			if err != nil {
@@ -39,14 +46,19 @@ clusters on the server, until "ferryman rotate viewer-token".`,
 			}
 			err = k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				local, err := client.Local(ctx)
-				if in.Name = cmp.Or(in.Name, model.ClusterName(local.State.Cluster)); err != nil {
+				if err != nil {
 					return err
-				} else if readOnly {
-					in.Token, err = k.Tunnel.ViewerToken(ctx)
-					return cli.ExplainServer(err)
+				}
+				if to.Name == "" || c.Flags().Changed("cluster") { // the context's name would mislead
+					in.Name = cmp.Or(in.Cluster, model.ClusterName(local.State.Cluster))
+				}
+				if readOnly {
+					in.Token = rand.Text() + rand.Text()
+					return explainGrant(k.Tunnel.Grant(ctx,
+						remote.Grant{Name: args[0], Role: remote.RoleViewer, TokenDigest: remote.Digest([]byte(in.Token))}))
 				}
 				in.Fingerprint = local.Fingerprint
-				in.Key, err = addNewOperator(ctx, client, args[0], local.Operators)
+				in.Key, err = addNewOperator(ctx, k.Tunnel, client, args[0], local.Operators)
 				return err
 			})
 			if err != nil {
@@ -61,20 +73,30 @@ clusters on the server, until "ferryman rotate viewer-token".`,
 	return c
 }
 
-// addNewOperator creates a key, has the cluster accept it, and returns the content of its file.
-func addNewOperator(ctx context.Context, client *rpc.ControlClient, name string, accepted []model.OperatorKey) (string, error) {
+// addNewOperator creates a key, has the server and the cluster accept it, and returns its file.
+func addNewOperator(
+	ctx context.Context, server *contexts.Tunnel, client *rpc.ControlClient, name string, accepted []model.OperatorKey,
+) (string, error) {
 	operator, file, err := remote.NewOperator()
 	switch {
 	case err != nil:
 		return "", err
-	case operator.Key(name).Check() != nil:
-		return "", cli.Usage("name %q: expected up to 63 letters, digits and ._@-", name)
 	case slices.ContainsFunc(accepted, func(key model.OperatorKey) bool { return key.Name() == name }):
 		return "", fmt.Errorf("%w: %s has a key already; choose another name, or run `ferryman operators revoke %[2]s` first",
 			model.ErrRefused, name)
 	}
-	return string(file), cli.SubmitRequest(ctx, client,
-		model.Request{Kind: model.RequestAddOperator, Remote: model.RemoteRequest{Operator: operator.Key(name)}})
+	if err := server.Grant(ctx, operatorGrant(operator.Key(name))); err != nil {
+		return "", explainGrant(err)
+	}
+	return string(file), requestForKey(ctx, client, model.RequestAddOperator, operator.Key(name))
+}
+
+// explainGrant is cli.ExplainServer for a server that has the cluster.
+func explainGrant(err error) error {
+	if errors.Is(err, model.ErrUnsupported) {
+		return cli.Exitf(cli.ExitFailed, "the api-server is too old for personal access; upgrade it first")
+	}
+	return cli.ExplainServer(err)
 }
 
 func contextImportCommand() *cobra.Command {

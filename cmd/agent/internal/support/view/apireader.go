@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -24,6 +25,7 @@ import (
 // APIReader reads the last report that a leader sent to the api-server.
 type APIReader struct {
 	URL, cluster string
+	saved        bool // the credentials are a context's
 
 	client       *source.Client
 	desired      fleet.Desired // the server's file, as of the last request
@@ -48,11 +50,13 @@ func (e noCurrentReport) Unwrap() error { return e.error }
 
 // Connect prepares the client for a server.
 func (o *APIReader) Connect(to contexts.Context, timeout time.Duration) (err error) {
-	o.URL, o.cluster = to.Server, to.Cluster
+	o.URL, o.cluster, o.saved = to.Server, to.Cluster, to.Name != ""
 	if timeout <= 0 {
 		return cli.Usage("--timeout %s: must be positive", timeout)
 	}
-	o.client, err = source.NewClient(source.Remote{URL: o.URL, TokenFile: to.TokenFile, CAFile: to.CAFile, Timeout: timeout})
+	server := to.Remote()
+	server.Timeout = timeout
+	o.client, err = source.NewClient(server)
 	if err != nil {
 		return fmt.Errorf("--api-server %s: %w", o.redactedURL(), err)
 	}
@@ -228,7 +232,9 @@ func (o *APIReader) PublishedFile() fleet.Desired {
 
 // explain adds advice to an error from the api-server.
 func (o *APIReader) explain(err error) error {
-	switch {
+	switch status, _ := errors.AsType[*source.StatusError](err); {
+	case status != nil && (status.Code == http.StatusForbidden || status.Code == http.StatusUnauthorized && o.saved):
+		return cli.ExplainServer(err)
 	case errors.Is(err, source.ErrUnauthorized):
 		return cli.Exitf(cli.ExitRefused, "the api-server requires a valid token in --token-file: %w", err)
 	case errors.Is(err, model.ErrUnsupported):
