@@ -28,6 +28,8 @@ type RequestCommand struct {
 	Message string
 	// Deferrable is set if a freeze or pause delays the request's effect instead of refusing it.
 	Deferrable bool
+	// Costs returns what the operator must accept first. It is nil if the request costs nothing.
+	Costs func(model.State, model.Request) []model.Cost
 	// DryRun prints what the request would do; nil if the command has no --dry-run.
 	DryRun func(io.Writer, model.Report, string) error
 }
@@ -38,6 +40,7 @@ func (w RequestCommand) Command() *cobra.Command {
 	var r = model.Request{Kind: w.Kind}
 	var lasts time.Duration
 	var dry bool
+	var costs Costs
 	c := &cobra.Command{Use: w.Use, Short: w.Short, Long: w.Long, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if c.Flags().Changed("for") && lasts <= 0 {
@@ -51,6 +54,13 @@ func (w RequestCommand) Command() *cobra.Command {
 				return k.WithReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
 					return w.DryRun(c.OutOrStdout(), report, r.Node)
 				})
+			}
+			if w.Costs != nil {
+				if err := k.WithReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
+					return costs.ConfirmCosts(c, w.Costs(report.State, r), Prompt{Question: "Go on?"})
+				}); err != nil {
+					return err
+				}
 			}
 			return k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				err := SubmitRequest(ctx, client, r)
@@ -67,6 +77,9 @@ func (w RequestCommand) Command() *cobra.Command {
 	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
 	if w.DryRun != nil {
 		c.Flags().BoolVar(&dry, "dry-run", false, "show what would be done without changing anything")
+	}
+	if w.Costs != nil {
+		costs.AddFlags(c, "do not ask for confirmation")
 	}
 	if w.Expires {
 		c.Flags().DurationVar(&lasts, "for", 0, "expire automatically after this time")

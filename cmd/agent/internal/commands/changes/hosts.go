@@ -39,9 +39,23 @@ not reboot its host. If the turn had begun or belongs to a pass, no other host g
 		cli.RequestCommand{Kind: model.RequestReleaseHost, Use: "release HOST", Short: "Let the provisioner destroy a kept host",
 			Long: `A lost or removed host is kept if it may have the only copy of some writes, as after a failover
 with asynchronous replication. Copy what you need from its disk, then release it. The provisioner
-destroys the host and its data once it has been replaced.`,
-			Args: cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] }, Deferrable: true,
+destroys the host and its data once it has been replaced.
+
+The command asks first, and a script must pass --accept lost-writes.`,
+			Costs: costOfRelease,
+			Args:  cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] }, Deferrable: true,
 			Message: "the host is released, and will be destroyed once it has been replaced"}.Command())
+}
+
+// costOfRelease returns no cost for a host that is not kept, because the leader refuses that.
+func costOfRelease(s model.State, r model.Request) (costs []model.Cost) {
+	for _, h := range s.RetiredHosts {
+		if h.Kept != "" && (h.Name == r.Node || h.Node == model.NodeID(r.Node)) {
+			costs = append(costs, model.Cost{Kind: model.CostLostWrites,
+				Message: render.PrintableLine(h.WhyKept()) + "; its data will be destroyed"})
+		}
+	}
+	return costs
 }
 
 // hostData is one host in the output of `hosts status -o json`.
