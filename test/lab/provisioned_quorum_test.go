@@ -132,7 +132,8 @@ func (s *provisionedCluster) recoverAndKeep(t *testing.T, lost ...string) {
 func (s *provisionedCluster) release(t *testing.T, lost ...string) {
 	t.Helper()
 	for _, host := range lost {
-		s.operate(t, "ferryman hosts release "+host)
+		s.mustFail(t, "api", "ferryman hosts release "+host, "only copy", "--accept lost-writes")
+		s.operate(t, "ferryman hosts release --accept lost-writes "+host)
 	}
 	s.awaitReplaced(t, lost...)
 }
