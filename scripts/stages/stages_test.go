@@ -88,6 +88,12 @@ func TestEveryRunCoversEveryEngineAndRelease(t *testing.T) {
 	for _, name := range []string{"UpgradeFromReleaseDuringRollout", "PostgreSQLFromReleaseOnHosts"} {
 		require("release", name, func(j job) bool { return j.tests == name })
 	}
+	for need, name := range map[string]string{
+		"postgresql": "PostgreSQLIsLinearizableUnderPartitions", "disks": "DefaultsLoseNoRow",
+		"image=postgresql": "StoppedAgentsLeavePostgreSQLServing", "image=major": "PoolerQuickStart",
+	} {
+		require(need, name, func(j job) bool { return j.tests == name })
+	}
 	require("release", "MixedAgentVersions", func(j job) bool { return j.tests == "MixedAgentVersions" })
 	require("root", "OpensDataOfEveryRelease", func(j job) bool { return j.tests == "OpensDataOfEveryRelease" })
 	if !slices.ContainsFunc(selected, func(j job) bool {
