@@ -48,9 +48,6 @@ type Document struct {
 	Off []string `json:"-"`
 }
 
-// BlocksWithOff are the blocks of a desired state that may be false instead of a mapping.
-var BlocksWithOff = []string{"backups", "backups.repository", "backups.second", "dns"}
-
 // Database is the desired state of the managed database.
 type Database struct {
 	Engine            string            `json:"engine,omitempty"`

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 )
 
@@ -27,8 +26,6 @@ func (c *checker) dns(d model.Document) {
 	c.refuse(p.Pooler != "" && (strings.EqualFold(p.Pooler, p.Primary) || strings.EqualFold(p.Pooler, p.Members)), "dns.pooler",
 		"the name must differ from dns.primary and dns.members")
 	c.refuse(p.Primary != "" && strings.EqualFold(p.Primary, p.Members), "dns.members", "the name must differ from dns.primary")
-	c.refuse(p.Primary != "" && len(builtin.Resolve(d.Database.Engine).Roles) > 0, "dns.primary",
-		"%s has no primary; use dns.members, which resolves to the nodes that serve clients", d.Database.Engine)
 	c.refuse(p.TTL != 0 && len(p.Names()) == 0, "dns.ttl", "this key requires dns.primary or dns.members")
 	ttl := p.Lifetime()
 	c.refuse(ttl < time.Second || ttl > 5*time.Minute || ttl%time.Second != 0, "dns.ttl",

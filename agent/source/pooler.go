@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman/dbhooks/builtin"
 	"ferryman/internal/pgbouncer"
 	"ferryman/model"
 )
@@ -29,7 +28,6 @@ func (c *checker) pooler(d model.Document) {
 	if !p.Enabled {
 		return
 	}
-	c.refuse(!builtin.Resolve(db.Engine).Pooler, "database.pooler.enabled", "this key requires database.engine to be postgresql")
 	c.refuse(!db.TLS.Managed, "database.pooler.enabled", "this key requires database.tls.managed, because the poolers verify the primary")
 	for i, line := range db.Access {
 		err := pgbouncer.CheckRule(line)

@@ -15,6 +15,7 @@ import (
 	"time"
 	"unicode"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 )
@@ -60,6 +61,7 @@ func check(d model.Document) []Problem {
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
 		"the value is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove "+
 			"it", d.ConfirmShrink, d.Nodes)
+	c.engineKeys(d)
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)
 	if d.Agent.Version != "" {
@@ -80,6 +82,20 @@ func check(d model.Document) []Problem {
 	}
 	c.provisioning(d)
 	return c.problems
+}
+
+// engineKeys rejects the keys that the engine does not have.
+func (c *checker) engineKeys(d model.Document) {
+	engine := desiredkey.Engine{Descriptor: builtin.Resolve(d.Database.Engine), Given: short(d.Database.Engine)}
+	for _, key := range desiredkey.All() {
+		if key.Unsupported == nil || key.Added != nil {
+			continue
+		}
+		why := key.Unsupported(engine)
+		for _, path := range key.SetIn(d) {
+			c.refuse(why != "", path, "%s", why)
+		}
+	}
 }
 
 func (c *checker) provisioning(d model.Document) {
@@ -156,8 +172,6 @@ func (c *checker) database(d model.Document) {
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
 		"durability is set to `required`, but a cluster of %d nodes cannot have %d synchronous "+
 			"replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
-	c.refuse(db.AsksForSlotProtection() && !builtin.Resolve(db.Engine).LogicalSlots, "database.protectLogicalSlots",
-		"this key requires database.engine to be postgresql")
 	c.roles(d)
 	c.tls(db)
 	c.pooler(d)
@@ -172,11 +186,8 @@ var tlsParameters = []string{"ssl", "ssl_cert_file", "ssl_key_file",
 
 func (c *checker) tls(db model.Database) {
 	const maxNames = 100
-	c.refuse(db.TLS.Managed && !builtin.Resolve(db.Engine).ManagedTLS, "database.tls.managed",
-		"this key requires database.engine to be postgresql or redis")
 	c.refuse(len(db.TLS.Names) > 0 && !db.TLS.Managed, "database.tls.names", "this key requires database.tls.managed")
-	c.refuse(db.TLS.Port != 0 && (!db.TLS.Managed || !builtin.Resolve(db.Engine).TLSOnly), "database.tls.port",
-		"this key requires database.tls.managed, and database.engine to be redis")
+	c.refuse(db.TLS.Port != 0 && !db.TLS.Managed, "database.tls.port", "this key requires database.tls.managed")
 	c.refuse(db.TLS.Port < 0 || db.TLS.Port > 65535, "database.tls.port", "a port is a number from 1 to 65535")
 	c.refuse(db.TLS.Only && db.TLS.Port == 0, "database.tls.only", "this key requires database.tls.port")
 	c.refuse(len(db.TLS.Names) > maxNames, "database.tls.names", "there may be at most %d names", maxNames)
@@ -318,8 +329,6 @@ func (c *checker) standby(d model.Document) {
 	if s == nil {
 		return
 	}
-	c.refuse(!builtin.Resolve(d.Database.Engine).StandbyCluster, "standby",
-		"this key requires a database.engine that supports standby clusters")
 	c.refuse(len(s.Sources) == 0 && !d.Backups.HasFirst() && s.Promote == nil, "standby",
 		"this block needs sources (servers to stream from), or a backups block that names the source "+
 			"cluster's repository")
@@ -368,7 +377,7 @@ func (c *checker) nodeSettings(d model.Document) {
 	prioritized := false
 	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
 		n := d.NodeSettings[name]
-		c.settingsOfNode(name, n, d.Database.Engine)
+		c.settingsOfNode(name, n)
 		prioritized = prioritized || n.FailoverPriority != 0
 		if !n.Promotable() {
 			promotable--
@@ -401,7 +410,7 @@ func synchronousReplicas(n int) string {
 	return fmt.Sprintf("%d synchronous replicas", n)
 }
 
-func (c *checker) settingsOfNode(name string, n model.NodeSettings, engine string) {
+func (c *checker) settingsOfNode(name string, n model.NodeSettings) {
 	path := fmt.Sprintf("nodeSettings[%s]", short(name))
 	c.refuse(!namePattern.MatchString(name), path, "%q is not a node name", short(name))
 	c.refuse(n.FailoverPriority != 0 && !n.Promotable(), path+".failoverPriority",
@@ -409,7 +418,5 @@ func (c *checker) settingsOfNode(name string, n model.NodeSettings, engine strin
 	if delay := n.ApplyDelay.Std(); delay != 0 {
 		c.refuse(delay < time.Millisecond || delay > maxApplyDelay, path+".applyDelay",
 			"the replication delay is %s; expected 1ms to 596h", delay)
-		c.refuse(engine != "" && !builtin.Resolve(engine).ApplyDelay, path+".applyDelay",
-			"this key is supported only for %s, not for %s", strings.Join(builtin.WithApplyDelay(), " and "), short(engine))
 	}
 }

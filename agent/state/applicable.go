@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 )
@@ -32,19 +33,14 @@ func CheckApplicable(s model.State, v model.View, next model.Document) error {
 		return nil
 	}
 	var errs []error
-	refuse := func(bad bool, key, why string) {
-		if bad {
-			errs = append(errs, fmt.Errorf("%s cannot take effect, because %s %s; remove the key", key, engine.Title, why))
+	for _, key := range desiredkey.All() {
+		if key.Added == nil || !key.Added(old, next) {
+			continue
+		}
+		if why := key.Unsupported(desiredkey.Engine{Descriptor: engine, Given: db.Engine, Reported: reported}); why != "" {
+			errs = append(errs, fmt.Errorf("%s cannot take effect, because %s %s; remove the key", key.Path, engine.Title, why))
 		}
 	}
-	synchronous := engine.CheckSynchronous != nil || engine.External && reported.Traits.Can(model.OpSync)
-	refuse(!synchronous && db.Confirms() > 0 && (db.Durability != was.Durability || db.Confirms() > was.Confirms() ||
-		db.SyncAcrossZones && !was.SyncAcrossZones), "database.durability", "has no synchronous replication that Ferryman could set")
-	refuse(!engine.AccessRules && !engine.External && len(db.Access) > 0 && !slices.Equal(db.Access, was.Access),
-		"database.access", "has no access rules of this kind")
-	refuse(len(engine.Roles) == 0 && !engine.External && len(db.Roles) > 0 && !maps.Equal(db.Roles, was.Roles),
-		"database.roles", "has only one kind of service")
-	refuse(engine.External && reported.Backups == nil && next.Backups != nil && old.Backups == nil, "backups", "without snapshots cannot be backed up")
 	if db.Pooler.Enabled && (!was.Pooler.Enabled || db.Pooler.Port != was.Pooler.Port) {
 		errs = append(errs, checkPoolerPort(s, db.Pooler.WithDefaults().Port))
 	}

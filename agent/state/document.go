@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/agent/state/internal/backups"
 	"ferryman/agent/state/internal/rollout"
 	"ferryman/agent/state/internal/txn"
@@ -208,55 +208,10 @@ func recordRefusal(tx *txn.Tx, r model.Refusal) {
 
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
 func checkSupported(tx *txn.Tx, d model.Document) error {
-	type setting struct {
-		name  string
-		set   bool
-		since uint32 // the first state format that has it
-	}
-	settings := []setting{
-		{"database.durability", d.Database.Durability != "", model.FormatKeys},
-		{"database.access", len(d.Database.Access) > 0, model.FormatKeys},
-		{"database.packages", len(d.Database.Packages) > 0, model.FormatPackages},
-		{"database.syncAcrossZones", d.Database.SyncAcrossZones, model.FormatOperations},
-		{"database.protectLogicalSlots", d.Database.AsksForSlotProtection(), model.FormatSlots},
-		{"database.failover.failback", d.Database.Failover.Failback, model.FormatOperations},
-		{"nodeSettings", len(d.NodeSettings) > 0, model.FormatControls},
-		{"standby", d.Standby != nil, model.FormatControls},
-		{"backups", d.Backups != nil, model.FormatControls},
-		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, model.FormatControls},
-		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, model.FormatControls},
-		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", model.FormatOperations},
-		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap",
-			d.Backups.BootstrapTarget().IsExtended(), model.FormatOperations},
-		{"backups.second", d.Backups != nil && d.Backups.Second != nil, model.FormatOperations},
-		{"s3.instanceRole", d.Backups.UsesInstanceRole(), model.FormatOperations},
-		// An older leader would let unproven backups expire.
-		{"the backups block for engine " + d.Database.Engine,
-			d.Backups != nil && builtin.Resolve(d.Database.Engine).BackupsNeedProof, model.FormatProofs},
-		{"backups.expireUnproven", d.Backups != nil && d.Backups.ExpireUnproven, model.FormatProofs},
-		{"hosts", !reflect.ValueOf(d.Hosts).IsZero(), model.FormatHosts},
-		{"database.tls", !reflect.ValueOf(d.Database.TLS).IsZero(), model.FormatDatabaseCA},
-		{"standby.sourceCA", d.Standby != nil && d.Standby.SourceCA != "", model.FormatDatabaseCA},
-		{"dns", d.DNS != model.DNSPolicy{}, model.FormatDNS},
-		{"provisioning", !reflect.ValueOf(d.Provisioning).IsZero(), model.FormatProvisioning},
-		{"database.pooler", !reflect.ValueOf(d.Database.Pooler).IsZero(), model.FormatSafeDefaults},
-		{"database.pooler.roles", len(d.Database.Pooler.Roles) > 0, model.FormatTenantPooler},
-		{"database.pooler.acceptVulnerabilities", len(d.Database.Pooler.AcceptVulnerabilities) > 0, model.FormatTenantPooler},
-		{"stopped", d.Stopped, model.FormatHosts},
-		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
-		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},
-	}
-	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
-		spec := d.Database.Roles[role]
-		settings = append(settings, setting{"a key of database.roles[" + role + "] other than count",
-			spec != model.RoleSpec{Count: spec.Count}, model.FormatControls})
-	}
-	for _, key := range settings {
-		if key.set && tx.State.Format < key.since {
-			return txn.Refuse("%s is not supported by an older agent in this cluster; omit it, or upgrade all "+
-				"agents (`ferryman nodes` lists their versions), then publish the "+
-				"desired state again with a new generation", key.name)
-		}
+	if key := desiredkey.BeyondFormat(d, tx.State.Format); key != "" {
+		return txn.Refuse("%s is not supported by an older agent in this cluster; omit it, or upgrade all "+
+			"agents (`ferryman nodes` lists their versions), then publish the "+
+			"desired state again with a new generation", key)
 	}
 	if d.Database.Engine != "" {
 		return nil // the parser has checked the settings against the engine

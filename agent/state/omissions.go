@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/model"
 )
 
@@ -16,45 +17,17 @@ type Omission struct {
 }
 
 // Omissions returns the protections in effect that next would end without saying so, as a truncated
-// file does. There are none before FormatSafeDefaults, because older agents cannot read every Off.
+// file does.
 func Omissions(s model.State, next model.Document) (all []Omission) {
-	if s.Accepted == nil || s.Format < model.FormatSafeDefaults {
+	if s.Accepted == nil {
 		return nil
 	}
-	add := func(omitted bool, key string, off any) {
-		if omitted && !slices.Contains(next.Off, key) {
-			all = append(all, Omission{key, fmt.Sprint(off)})
+	change := desiredkey.Change{State: s, Old: s.Accepted.Document, Next: next, Deployed: withoutUndeployed(s, next)}
+	for _, key := range desiredkey.All() {
+		if key.Omitted != nil && key.Omitted(change) && !slices.Contains(next.Off, key.Path) {
+			all = append(all, Omission{key.Path, key.Off.In(next)})
 		}
 	}
-	old := s.Accepted.Document
-	was, db := old.Database, next.Database
-	deployed, isDeployed := s.Complete[model.PartDatabase]
-	hasRules := func(t model.Target) bool { return t.Parameters[model.ParameterAccess] != "" }
-	add(hasRules(was.Target()) && (hasRules(deployed.Target) || !isDeployed) && !hasRules(db.Target()), "database.access", "[]")
-	add(was.TLS.Managed && !db.TLS.Managed, "database.tls.managed", false)
-	add(was.TLS.Only && !db.TLS.Only && db.TLS.Managed, "database.tls.only", false)
-	add(was.Pooler.Enabled && !db.Pooler.Enabled, "database.pooler.enabled", false)
-	add(was.Failover.Mode == model.FailoverAutomatic && db.Failover.Mode == "", "database.failover.mode", model.FailoverManual)
-	add(withoutUndeployed(s, next).Database.Durability != "" && db.Durability == "", "database.durability", model.DurabilityDefault)
-	if db.Confirms() > 0 {
-		add(was.SyncReplicas > 1 && db.SyncReplicas == 0, "database.syncReplicas", 1)
-		add(was.SyncAcrossZones && !db.SyncAcrossZones, "database.syncAcrossZones", false)
-	}
-	add(len(old.DNS.Names()) > 0 && len(next.DNS.Names()) == 0, "dns", false)
-
-	// A standby cluster only reads its first repository, and a demotion must not depend on that.
-	writesFirst := old.Backups.HasFirst() && s.Standby == nil && s.ReplacedBy == "" && !s.WantsDemotion()
-	hasSecond := old.Backups != nil && old.Backups.Second != nil
-	b := next.Backups
-	if add((writesFirst || hasSecond) && b == nil, "backups", false); b == nil || old.Backups == nil {
-		return all
-	}
-	add(writesFirst && !b.HasFirst(), "backups.repository", false)
-	add(hasSecond && b.Second == nil, "backups.second", false)
-	// A shorter retention expires backups at once.
-	first := b.WithDefaults().Retention
-	add(old.Backups.Retention > first && b.Retention == 0, "backups.retention", first)
-	add(hasSecond && b.Second != nil && old.Backups.Second.Retention > first && b.Second.Retention == 0, "backups.second.retention", first)
 	return all
 }
 
@@ -68,13 +41,6 @@ func CheckOmissions(s model.State, next model.Document) error {
 	if len(keys) > 0 {
 		return fmt.Errorf("%w: the new desired state omits %s, which the cluster relies on; if the file is incomplete, "+
 			"publish all of it; otherwise confirm the change with %s", model.ErrRefused, strings.Join(keys, ", "), strings.Join(values, ", "))
-	}
-	for _, key := range next.Off {
-		off := map[bool]string{false: "false", true: model.DurabilityDefault}[key == "database.durability"]
-		if (slices.Contains(model.BlocksWithOff, key) || off != "false") && s.Format < model.FormatSafeDefaults {
-			return fmt.Errorf("%w: `%s: %s` is not supported by an older agent in this cluster; omit the key, or upgrade "+
-				"all agents", model.ErrRefused, key, off)
-		}
 	}
 	return nil
 }

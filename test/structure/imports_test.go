@@ -210,7 +210,7 @@ var folders = []struct {
 	{pg + "preflight", []string{
 		"dbhooks", pg + "access", pg + "backup", pg + "conf", pg + "control", pg + "datadir", pg + "monitor",
 		pg + "pgbackrest", pg + "postmaster", pg + "replication", pg + "replslot", pg + "report", pg + "server",
-		pg + "serverconf", pg + "session", "model",
+		pg + "serverconf", pg + "session", pg + "fsutil", "model",
 	}},
 	{"dbhooks/postgres", []string{
 		"dbhooks", "dbhooks/engine", "dbhooks/handback", "dbhooks/internal/keywriter",
@@ -256,6 +256,7 @@ var folders = []struct {
 	{"dbhooks/builtin", []string{
 		"dbhooks/demodb", "dbhooks/engine", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "model",
 	}},
+	{"agent/desiredkey", []string{"dbhooks/builtin", "dbhooks/engine", "model"}},
 	{"agent/state/ancestry", []string{"model"}},
 	{"dbhooks/conformance", []string{"agent/state/ancestry", "dbhooks", "internal/host/port", "model"}},
 	{"dbhooks/fake", []string{"dbhooks", "internal/wait", "model"}},
@@ -286,12 +287,12 @@ var folders = []struct {
 	{states + "rollout", []string{states + "major", states + "txn", "model", "upgrade"}},
 	{"agent/state", []string{
 		states + "backups", states + "major", states + "primary", states + "rollout", states + "txn",
-		"agent/state/operation", "agent/state/proof", "dbhooks/builtin", "model", "upgrade",
+		"agent/desiredkey", "agent/state/operation", "agent/state/proof", "dbhooks/builtin", "model", "upgrade",
 		"agent/state/recovery",
 	}},
 
 	{"agent/plan/assess", []string{"model"}},
-	{"agent/plan/effect", []string{"agent/plan/assess", "model", "upgrade"}},
+	{"agent/plan/effect", []string{"agent/desiredkey", "agent/plan/assess", "model", "upgrade"}},
 	{"agent/plan/election", []string{"agent/state/ancestry", "model", "model/remedy", "upgrade"}},
 	{plan + "steplog", []string{"agent/state/ancestry", "model"}},
 	{plan + "facts", []string{
@@ -343,7 +344,7 @@ var folders = []struct {
 	}},
 	{"agent/identity", []string{"internal/text", "model"}},
 	{"agent/source", []string{
-		"agent/internal/yamlstruct", "dbhooks/builtin", "internal/host/dirwatch", "internal/text",
+		"agent/desiredkey", "agent/internal/yamlstruct", "dbhooks/builtin", "internal/host/dirwatch", "internal/text",
 		"internal/text/redact", "internal/wait", "model",
 		"internal/pgbouncer",
 	}},

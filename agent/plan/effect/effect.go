@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/model"
 )
 
@@ -59,49 +60,26 @@ func (g Gap) Delays(s model.State) bool {
 	return g.Concerns(changed)
 }
 
-// checks has the comparison for every key that the nodes or the leader have to apply.
-var checks = []struct {
-	keys    []string
-	compare func(*cluster)
-}{
-	{[]string{"stopped"}, (*cluster).compareStopped},
-	{[]string{"agent.version", "agent.restartGeneration", "releases", "database.engine", "database.version",
-		"database.restartGeneration", "database.parameters", "database.access", "database.packages",
-		"database.roles.*.version", "database.roles.*.parameters", "provisioning.template"}, (*cluster).compareGoals},
-	{[]string{"nodes"}, (*cluster).compareNodes},
-	{[]string{"database.roles.*.count", "database.roles.*.replicas"}, (*cluster).compareRoles},
-	{[]string{"database.failover.mode", "database.failover.leaseTTL"}, (*cluster).compareFailover},
-	{[]string{"database.durability", "database.syncReplicas", "database.syncAcrossZones",
-		"nodeSettings.*.neverSynchronous"}, (*cluster).compareDurability},
-	{[]string{"database.tls.managed", "database.tls.names", "database.tls.port", "database.tls.only"}, (*cluster).compareTLS},
-	{[]string{"database.pooler.enabled", "database.pooler.port", "database.pooler.roles.*.mode"}, (*cluster).comparePoolers},
-	{[]string{"database.protectLogicalSlots", "nodeSettings.*.noLoadBalance", "nodeSettings.*.applyDelay"}, (*cluster).compareGenerations},
-	{[]string{"standby.sources", "standby.sourceCA"}, (*cluster).compareSources},
-	{[]string{"standby.demote", "standby.promote"}, (*cluster).compareStandby},
-	{[]string{"backups.repository", "backups.second.repository", "backups.bootstrap"}, (*cluster).compareBackups},
-	{[]string{"dns.primary", "dns.members", "dns.pooler", "dns.ttl"}, (*cluster).compareDNS},
-	{[]string{"hosts.generation"}, (*cluster).comparePass},
+// comparisons has one for each effect but desiredkey.Policy. They run in the order of the effects.
+var comparisons = map[desiredkey.Effect]func(*cluster){
+	desiredkey.Stopped:    (*cluster).compareStopped,
+	desiredkey.Goal:       (*cluster).compareGoals,
+	desiredkey.Nodes:      (*cluster).compareNodes,
+	desiredkey.Roles:      (*cluster).compareRoles,
+	desiredkey.Failover:   (*cluster).compareFailover,
+	desiredkey.Durability: (*cluster).compareDurability,
+	desiredkey.TLS:        (*cluster).compareTLS,
+	desiredkey.Pooler:     (*cluster).comparePoolers,
+	desiredkey.Generation: (*cluster).compareGenerations,
+	desiredkey.Sources:    (*cluster).compareSources,
+	desiredkey.Standby:    (*cluster).compareStandby,
+	desiredkey.Backups:    (*cluster).compareBackups,
+	desiredkey.DNS:        (*cluster).compareDNS,
+	desiredkey.Pass:       (*cluster).comparePass,
 }
 
-// policies are the keys that only guide the leader's later decisions, and so are in effect once
-// they are accepted. A test requires every key to be here or in checks.
-var policies = strings.Fields(`cluster generation expires confirmShrink paused
-	database.failover.maxLagBytes database.failover.failback database.pooler.drainTimeout
-	database.pooler.acceptVulnerabilities
-	database.roles.*.allowColocation nodeSettings.*.neverPromote nodeSettings.*.failoverPriority
-	rollout.maxUnavailable rollout.canary rollout.bake rollout.minHealthy rollout.stepDeadline
-	rollout.progressDeadline rollout.switchoverTimeout rollout.writeBudget rollout.onFailure
-	rollout.finalize rollout.keepVersions rollout.demoteOnRestart rollout.primaryUpdate rollout.windows
-	rollout.majorUpgrade.approve rollout.majorUpgrade.maxDowntime rollout.majorUpgrade.noReserve
-	backups.every backups.fullEvery backups.at backups.retention backups.verifyEvery
-	backups.expireUnproven backups.maxAgeBeforeUpgrade backups.second.every backups.second.fullEvery
-	backups.second.at backups.second.retention backups.second.verifyEvery
-	hosts.reboot hosts.rebootWhenNeeded hosts.acceptOutage hosts.timeout hosts.exclude
-	provisioning.zones provisioning.maxHosts`)
-
 // Gaps returns the keys of the accepted desired state that are not in effect. A database that is
-// down has no gaps of its own, because it starts with the current settings. Nor has an older agent
-// for what it does not report.
+// down has no gaps of its own, because it starts with the current settings.
 func Gaps(r model.Report) []Gap {
 	if r.State.Accepted == nil {
 		return nil
@@ -115,13 +93,13 @@ func Gaps(r model.Report) []Gap {
 		}
 	}
 	c.noteActivity()
-	for i, check := range checks {
-		if i == 0 || !r.State.WantsStop() {
-			check.compare(c)
+	for _, effect := range slices.Sorted(maps.Keys(comparisons)) {
+		if effect == desiredkey.Stopped || !r.State.WantsStop() {
+			comparisons[effect](c)
 			continue
 		}
-		for _, key := range check.keys {
-			if key, _, _ = strings.Cut(key, ".*"); model.KeysOverlap(r.State.Accepted.Changed, key) {
+		for _, k := range desiredkey.All() {
+			if key, _, _ := strings.Cut(k.Path, ".*"); k.Effect == effect && model.KeysOverlap(r.State.Accepted.Changed, key) {
 				c.add(key, "", stuck, "the cluster is stopped", "the change takes effect after `ferryman desired set --unset stopped`")
 				break
 			}

@@ -1,55 +1,20 @@
 package effect
 
 import (
-	"encoding"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"ferryman/agent/desiredkey"
 	"ferryman/model"
 )
 
-// A new key must get a comparison, or be declared a policy.
-func TestEveryKeyIsCovered(t *testing.T) {
-	listed := slices.Clone(policies)
-	for _, check := range checks {
-		listed = append(listed, check.keys...)
-	}
-	// These blocks are applied as one value.
-	whole := []string{"releases", "backups.repository", "backups.second.repository", "backups.bootstrap", "standby.promote"}
-	var keys []string
-	var walk func(key string, typ reflect.Type)
-	walk = func(key string, typ reflect.Type) {
-		isText := reflect.PointerTo(typ).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
-		switch {
-		case typ.Kind() == reflect.Pointer:
-			walk(key, typ.Elem())
-		case slices.Contains(whole, key) || isText:
-			keys = append(keys, key)
-		case typ.Kind() == reflect.Map && typ.Elem().Kind() == reflect.Struct:
-			walk(key+".*", typ.Elem())
-		case typ.Kind() == reflect.Struct:
-			for field := range typ.Fields() {
-				if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name != "-" {
-					walk(strings.TrimPrefix(key+"."+name, "."), field.Type)
-				}
-			}
-		default:
-			keys = append(keys, key)
+func TestEveryEffectHasAComparison(t *testing.T) {
+	for _, key := range desiredkey.All() {
+		if key.Effect > desiredkey.Policy && comparisons[key.Effect] == nil {
+			t.Errorf("nothing compares %s with the nodes' reports", key.Path)
 		}
-	}
-	walk("", reflect.TypeFor[model.Document]())
-	for _, key := range keys {
-		if i := slices.Index(listed, key); i >= 0 {
-			listed = slices.Delete(listed, i, i+1)
-		} else {
-			t.Errorf("nothing says when %s is in effect; compare it in checks, or add it to policies", key)
-		}
-	}
-	if len(listed) > 0 {
-		t.Errorf("%q are listed twice, or are not keys", listed)
 	}
 }
 

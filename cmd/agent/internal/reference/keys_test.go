@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/agent/desiredkey"
 	"ferryman/model"
 )
 
@@ -113,7 +113,7 @@ func (r *keyReference) describe(key string, v reflect.Value) schemaNode {
 		}
 		s["type"] = []string{"object", "null"}
 		s["properties"], s["additionalProperties"] = properties, false
-		if strings.Contains(r.sample, "desired") && slices.Contains(model.BlocksWithOff, key) {
+		if strings.Contains(r.sample, "desired") && desiredkey.Get(key).Off.IsForeign {
 			s["type"], s["not"] = []string{"object", "null", "boolean"}, schemaNode{"const": true}
 		}
 	case v.Kind() == reflect.Map:

@@ -79,11 +79,6 @@ func TestProtectionEndsOnlyExplicitly(t *testing.T) {
 		if err := state.CheckOmissions(s, parsed(t, text, err)); err != nil {
 			t.Errorf("after --unset %s: %v", key, err)
 		}
-		s.Format-- // whose agents cannot read every explicit value
-		text, err = AssignIn(s, []byte(protected), unset)
-		if doc := parsed(t, text, err); doc.Off != nil || state.CheckOmissions(s, doc) != nil {
-			t.Errorf("after --unset %s in an older format:\n%s", key, text)
-		}
 	}
 }
 
