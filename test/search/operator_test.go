@@ -204,7 +204,7 @@ func (c *cluster) takeAll(actions []model.Action) error {
 			if a.Request.Node == model.AnyNode {
 				a.Request.Node = string(names[c.bestReplica()])
 			}
-			if a.Request.Kind == model.RequestFailover && (a.Request.Dead || a.Request.Node != "") { // the command asks
+			if r := a.Request; r.Revoke || r.Kind == model.RequestFailover && (r.Dead || r.Node != "") { // the command asks
 				a.Request.Consent = a.Request.Consent.With(model.CostLostWrites)
 			}
 			if err := cmp.Or(judge.Request(c.state, c.view, c.now, a.Request).Err(), c.send(a.Request)); err != nil {

@@ -162,7 +162,7 @@ func scenarios() []scenario {
 		{"oneway-request", core, automatic, then(oneWay, requests)},
 		{"oneway-changes", core, automatic, then(append(publish("2"), oneWay...), publish("3", "oneway", "oneway-fix"), rollBack)},
 		{"promotion", core, automatic, then(slices.Concat(upgrade, oneWay, commands("pause")), manualPromotions)},
-		{"override", core, append(automatic, "manual"), then(slices.Concat(faults, upgrade), commands("failover", "failover n2"))},
+		{"override", core, append(automatic, "manual"), then(slices.Concat(faults, upgrade), commands("failover", "failover n2 --accept=lost-writes"))},
 		{"forced-failover", quick, append(automatic, "manual"), then(laggingReplicas, commands("failover --accept-data-loss"))},
 		{"crash-loop", core, all, then(upgrade, lateCrashLoop)},
 		{"major-fault", core, withReserve, then(majorUpgrade, faults)},
