@@ -129,7 +129,7 @@ const (
 		"SettingsChangeWhereAlterSystemIsForbidden UnusableCopyIsDroppedAfterAPromotionWithoutSessions " +
 		"SlotsOfAdoptedServersAreProtected ParametersMustFitTheData BlockedLoginsAreReported ExhaustedConnectionsAreReported " +
 		"OnlyFilesThatEverySessionNeedsFailTheServer SessionThatHoldsUpOthersIsNamed LibraryThatKeepsClientsOutIsReported " +
-		"SwitchoverWithAHungArchive RewindLeavesTheHostsFiles " +
+		"SwitchoverWithAHungArchive RewindLeavesTheHostsFiles WaitEventsExist ReadersDoNotBlockPromotion " +
 		"ManagedBackupOnReplica ManagedBackupRestoresCluster ManagedBackupRestoreReportsWhatTheWALHasAdded " +
 		"ManagedBackupVerificationFindsCorruption ManagedBackupRangeEndsAtDamagedWAL " +
 		"ManagedBackupBeforeDropDatabase ManagedBackupFindsRestorePointsAndTransactions " +

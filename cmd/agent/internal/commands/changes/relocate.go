@@ -46,15 +46,13 @@ func relocateCommand() *cobra.Command {
 	var r relocator
 	c := &cobra.Command{Use: "relocate", Short: "Give the database the unit and paths of its new major version (as root)",
 		Args: cobra.NoArgs,
-		Long: `After a major upgrade, PostgreSQL runs in the unit and the directories of the old version,
-and removing that version's packages would stop or delete it. This command renames them,
-without copying data. Run it on every host, replicas first, once the reserve is released.
+		Long: `After a major upgrade, PostgreSQL runs in the unit and the directories of the old version.
+This command renames them, without copying data. Ferryman runs it on each host once the reserve
+is released. Run it yourself to retry at once after a refusal.
 
 It waits until the cluster can do without the node, switches over if that is the primary,
 restarts the database and returns when it replicates again. Several hosts may run it at once;
-they take turns. If it is interrupted, the node may stay down until you repeat it.
-
-If root has created /etc/ferryman/allow-relocate, Ferryman runs this command by itself.`,
+they take turns. If it is interrupted, repeat it; the next start of the agent also does that.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("relocate: root is required to change systemd units; run it with sudo")
