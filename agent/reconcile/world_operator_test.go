@@ -87,8 +87,8 @@ func (w *world) checkRemedies() {
 	}
 }
 
-// shown returns an alternative of a wait as the leader's report has it, which may add the consent to
-// lose writes, or nil.
+// shown returns an alternative of a wait as the leader's report has it, which may add the consent
+// to lose writes, or nil.
 func (w *world) shown(x model.Wait, option []model.Action) []model.Action {
 	for _, o := range judge.Waits(w.state, w.view, w.now, []model.Wait{x})[0].Remedy.Options() {
 		if slices.EqualFunc(o, option, func(a, b model.Action) bool {

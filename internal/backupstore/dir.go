@@ -114,7 +114,8 @@ func (d Dir) Renew(_ context.Context, name string) error {
 	if err := d.checkRoot(); err != nil {
 		return err
 	}
-	// Without explicit times, a network file system uses its server's clock, as it does for a write.
+	// Without explicit times, a network file system uses its server's clock, as it does for a
+	// write.
 	if err := syscall.Utime(d.path(name), nil); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return &fs.PathError{Op: "utime", Path: d.path(name), Err: err}
 	}

@@ -23,8 +23,8 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 	s.awaitHealthy(t)
 	rec := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
 
-	// stopAnd stops the agents of each group together, and starts all again once writes have outlasted
-	// a lease. No guard may be left with a later deadline.
+	// stopAnd stops the agents of each group together, and starts all again once writes have
+	// outlasted a lease. No guard may be left with a later deadline.
 	stopAnd := func(t *testing.T, whileStopped func(*testing.T), groups ...[]string) {
 		for _, hosts := range groups {
 			var stops sync.WaitGroup

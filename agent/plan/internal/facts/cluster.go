@@ -224,7 +224,8 @@ const FollowableLag = 16 << 20
 
 // canConfirmAlone reports whether commits can do with the member id in place of the replicas in the
 // primary's zone. Once those have taken over, it must first catch up. If they have had to do so
-// repeatedly, it must also have been healthy for a while, because each of its failures stalls commits.
+// repeatedly, it must also have been healthy for a while, because each of its failures stalls
+// commits.
 func (c *Cluster) canConfirmAlone(id model.NodeID) bool {
 	s, primary := &c.State, c.PrimaryService().LastKnown()
 	n := upgrade.Node{Member: s.Members[id], View: c.View.Nodes[id]}

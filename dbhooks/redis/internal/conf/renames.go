@@ -8,7 +8,8 @@ import (
 
 // generatedCommands maps the commands that a server writes to its replicas and its AOF of its own
 // accord, always under their usual names, to the client commands that cause that. Without any, the
-// server needs no client for it: keys expire and are evicted, and some commands have several effects.
+// server needs no client for it: keys expire and are evicted, and some commands have several
+// effects.
 var generatedCommands = map[string][]string{
 	"del": nil, "multi": nil, "exec": nil,
 
