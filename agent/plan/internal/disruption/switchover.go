@@ -88,6 +88,9 @@ func checkSuccessorCommits(c *facts.Cluster, a Action, to upgrade.Node) upgrade.
 		return upgrade.Gate{}
 	}
 	need, primary, old := c.State.Accepted.Document.Database.Guarantees(), c.PrimaryService(), c.State.Primary.Node
+	if c.State.Members[old].Want == model.WantMaintenance { // it will not return to satisfy a server's own setting
+		need = facts.RequiredReplicas(c)
+	}
 	if need == 0 {
 		return upgrade.Gate{}
 	}
