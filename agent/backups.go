@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/nativebackup"
+	"ferryman/internal/backupstore"
 	"ferryman/model"
 )
 
@@ -70,6 +72,7 @@ func (n *node) checkRepository(ctx context.Context, req rpc.PreflightRequest) (r
 	}
 	if err != nil {
 		result.Blockers = []string{strings.ReplaceAll(err.Error(), "\n", "; ")}
+		result.Backup = &model.BackupResult{Invalid: errors.Is(err, backupstore.ErrNotOwner)} // as in OpBackupPrepare
 	}
 	return result, ctx.Err()
 }

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"ferryman/agent/config"
@@ -182,8 +183,17 @@ func (h *host) close() error {
 // watchHost describes a real host in the node's status.
 func (n *node) watchHost(ctx context.Context) {
 	if n.deps.Units == nil {
+		var packages sync.WaitGroup
+		packages.Go(func() { n.packages.Run(ctx) })
 		n.hostProbe.Run(ctx)
+		packages.Wait()
 	}
+}
+
+// addPackage installs an extra package. The status that has the outcome also has the package.
+func (n *node) addPackage(ctx context.Context, name string) error {
+	defer n.packages.Refresh()
+	return n.host.addPackage(ctx, name)
 }
 
 // startHostTask starts a root unit. A witness has no connection to systemd otherwise.

@@ -83,6 +83,7 @@ type node struct {
 	mountCheck  *nodestatus.Probe
 	dnsCheck    *nodestatus.Probe
 	hostProbe   *nodestatus.HostProbe
+	packages    *nodestatus.PackageProbe
 	diskProbe   *nodestatus.DiskProbe
 	names       *hostname.Watcher
 	board       *nodestatus.Board
@@ -239,7 +240,10 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		}
 		n.host, n.closers = h, append(n.closers, h.close)
 		d.Services, d.Units, d.Store, d.Release = h.services, h.units, h.releases, lifecycle.RunningRelease(h.releases)
-		n.controller, n.releases, d.StartHostTask, d.AddPackage = h.guard, h.releases, n.startHostTask, h.addPackage
+		n.controller, n.releases, d.StartHostTask = h.guard, h.releases, n.startHostTask
+		if h.addPackage != nil {
+			d.AddPackage = n.addPackage
+		}
 	}
 	if d.Journal == nil {
 		d.Journal = lifecycle.JournalPath(n.cfg.DataDir)

@@ -38,8 +38,14 @@ func (n *node) collectStatus() model.NodeStatus {
 			st.Problems = append(slices.Clip(st.Problems), problem)
 		}
 	}
-	addProblem(n.secrets.Problem())
-	addProblem(n.lease.Holder.Problem())
+	st.Causes = map[string]string{}
+	addCause := func(key, problem string) {
+		if addProblem(problem); problem != "" {
+			st.Causes[key] = problem
+		}
+	}
+	addCause("database.tls", n.secrets.Problem())
+	addCause("database.failover", n.lease.Holder.Problem())
 	addProblem(n.names.Problem())
 	s := n.group.State()
 	if s.Suspension != nil && (n.lease.Holder.Dismissed() || s.Restore.Open() && n.lease.Holder.Status() == nil) {
@@ -51,10 +57,10 @@ func (n *node) collectStatus() model.NodeStatus {
 	st.Services = markSpares(n.diskProbe.AddTo(st.Services), s.Topology, n.self.ID)
 	// Hide the problem during Raft log replay, which passes through outdated desired states.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {
-		addProblem(problem)
+		addCause("generation", problem)
 	}
 	addProblem(n.endpoints.Problem())
-	st.Pooler = n.pooler.Status()
+	st.Pooler, st.Packages = n.pooler.Status(), n.packages.Latest()
 	addProblem(n.duplicates.Problem())
 	addProblem(n.membership.Problem())
 	addProblem(n.joiner.Problem())

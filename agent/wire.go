@@ -158,6 +158,10 @@ func (n *node) wire(known membership.Contacts, src source.Source, hosts reconcil
 		Turn:     func() model.Turn { return g.State().Turns[g.Self] },
 		Problems: func(ctx context.Context) []string { return n.host.permissionProblems(ctx, cfg.Instance) },
 	}
+	n.packages = &nodestatus.PackageProbe{
+		State: g.State, Modified: nodestatus.PackagesChanged, Changed: n.statusChanged, Log: log,
+		Installed: func(name string) (string, error) { return n.releases.InstalledVersion(name) },
+	}
 	n.diskProbe = &nodestatus.DiskProbe{
 		Self: g.Self, Config: cfg, Ballasts: database.Ballasts, Running: n.runner.Status,
 		State: g.State, CaughtUp: n.caughtUp.Load, Log: log,

@@ -104,7 +104,7 @@ type FailoverPolicy struct {
 	Failback bool `json:"failback,omitempty"`
 }
 
-// FailoverMode is manual or automatic.
+// FailoverMode says whether a failed primary is replaced without an operator.
 type FailoverMode string
 
 // The failover modes. In manual mode the primary changes only at an operator's request or through a
@@ -112,7 +112,12 @@ type FailoverMode string
 const (
 	FailoverManual    FailoverMode = "manual"
 	FailoverAutomatic FailoverMode = "automatic"
+	// FailoverWhenPossible follows the cluster's size; see State.FailoverMode.
+	FailoverWhenPossible FailoverMode = "whenPossible"
 )
+
+// FormatWhenPossible is the first state format that has FailoverWhenPossible.
+const FormatWhenPossible = 8
 
 // AgentSpec is the desired state of the agents.
 type AgentSpec struct {

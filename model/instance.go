@@ -2,6 +2,7 @@ package model
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -114,6 +115,9 @@ type Instance struct {
 	// Overridden maps each of Warnings that says that a key of the desired state is not in effect
 	// to that key.
 	Overridden map[string]string `json:"overridden,omitempty"`
+	// Causes maps a key or block of the desired state to the one of Warnings that explains it if
+	// that key is not in effect.
+	Causes map[string]string `json:"causes,omitempty"`
 	// Advice lists, for `ferryman review` alone, what works but does not suit production. Each
 	// entry ends with its remedy.
 	Advice []string `json:"advice,omitempty"`
@@ -452,6 +456,11 @@ type NodeStatus struct {
 	RepositoryError string `json:"repositoryError,omitempty"`
 	// Problems are faults of the node itself, each with its remedy.
 	Problems []string `json:"problems,omitempty"`
+	// Causes is like Instance.Causes, for Problems.
+	Causes map[string]string `json:"causes,omitempty"`
+	// Packages says which of the cluster's extra packages the host has. It omits those that the
+	// agent has not looked for yet, and an agent of 0.7.0 never looks.
+	Packages map[string]bool `json:"packages,omitempty"`
 }
 
 // Certificate is the validity of a node's certificate.
@@ -464,6 +473,21 @@ type Certificate struct {
 	Problem string    `json:"problem,omitempty"`
 	// Refused reports that the certificate has expired and other nodes do not accept its key.
 	Refused bool `json:"refused,omitempty"`
+}
+
+// WarnAbout adds a warning that explains it if key is not in effect.
+func (in *Instance) WarnAbout(key, warning string) {
+	in.Warnings = append(in.Warnings, warning)
+	in.AddCauses(map[string]string{key: warning})
+}
+
+// AddCauses adds to Causes. A key keeps its first cause.
+func (in *Instance) AddCauses(causes map[string]string) {
+	if len(causes) > 0 {
+		causes = maps.Clone(causes) // copies of an Instance share their maps
+		maps.Copy(causes, in.Causes)
+		in.Causes = causes
+	}
 }
 
 // PutBack is an agent release that the host rolled back automatically.

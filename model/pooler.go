@@ -179,6 +179,8 @@ type PoolerStatus struct {
 	Paused  bool     `json:"paused,omitempty"`
 	Open    []string `json:"open,omitempty"`
 	Drained int64    `json:"drained,omitempty"`
+	// Refused reports that it does not start because of PoolerVulnerability.
+	Refused bool `json:"refused,omitempty"`
 	// Resets is false for the pooler of 0.7.0, whose clients inherit each other's sessions, and
 	// which ignores all that requires FormatTenantPooler.
 	Resets bool `json:"resets,omitempty"`

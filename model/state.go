@@ -251,9 +251,9 @@ func (s State) Stale() bool {
 	return s.Rollout.Generation != s.Accepted.Document.Generation
 }
 
-// FailoverMode returns the configured failover mode. The minimal desired state, such as
-// {"NumberReplicas": 3}, cannot set one and implies automatic failover if it has more than one
-// node.
+// FailoverMode returns FailoverManual or FailoverAutomatic. The minimal desired state, such as
+// {"NumberReplicas": 3}, cannot set a mode and implies automatic failover if it has more than one
+// node. FailoverWhenPossible does if its nodes and the witnesses can have three votes.
 func (s State) FailoverMode() FailoverMode {
 	a := s.Accepted
 	switch {
@@ -261,8 +261,19 @@ func (s State) FailoverMode() FailoverMode {
 		return FailoverManual
 	case a.Implicit && a.Document.Nodes > 1 && reflect.ValueOf(a.Document.Database).IsZero():
 		return FailoverAutomatic
+	case a.Document.Database.Failover.Mode != FailoverWhenPossible:
+		return a.Document.WithDefaults().Database.Failover.Mode
 	}
-	return a.Document.WithDefaults().Database.Failover.Mode
+	votes := a.Document.Nodes
+	for _, m := range s.Members {
+		if m.Witness {
+			votes++
+		}
+	}
+	if votes < 3 {
+		return FailoverManual
+	}
+	return FailoverAutomatic
 }
 
 // Policy returns the rollout policy in effect, with defaults.

@@ -64,6 +64,9 @@ var table = []Key{
 	{Path: "database.pooler.acceptVulnerabilities", Effect: Policy, Format: model.FormatTenantPooler},
 
 	{Path: "database.failover.mode", Effect: Failover,
+		Later: []Value{{"mode: whenPossible", model.FormatWhenPossible, func(d model.Document) bool {
+			return d.Database.Failover.Mode == model.FailoverWhenPossible
+		}}},
 		Off: offValue(model.FailoverManual), Omitted: func(c Change) bool {
 			return c.State.FailoverMode() == model.FailoverAutomatic && c.Old.Database.Failover.Mode != "" && c.Next.Database.Failover.Mode == ""
 		}},

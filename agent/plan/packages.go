@@ -11,14 +11,14 @@ import (
 )
 
 // A rollout installs the packages that it adds to database.packages before it changes anything
-// else. Repair installs them on the hosts that come later. A node has a package if the step history
-// says so; once that step has been trimmed, it is repeated and finds nothing to do.
+// else. Repair installs them on the hosts that come later.
 
 // nextPackage returns the step for the first of the packages that n may lack, or nil.
 func nextPackage(c *facts.Cluster, n upgrade.Node, names []string, since uint64) *model.Step {
 	for _, name := range names {
 		st := model.Step{Op: model.OpAddPackage, Node: n.ID(), Args: model.Args{Packages: []string{name}}}
-		if !c.Steps.AttemptsOf(st, since).AnyDone() {
+		// A node that does not report the package is asked to make sure of it.
+		if installed, known := n.View.Status.Packages[name]; !installed && (known || !c.Steps.AttemptsOf(st, since).AnyDone()) {
 			return &st
 		}
 	}

@@ -11,9 +11,12 @@ import (
 func TestExtraPackages(t *testing.T) {
 	t.Parallel()
 	ext := func(st *model.Step) { st.Service, st.Args = "", model.Args{Packages: []string{"ext"}} }
+	reports := func(installed bool) func(*model.NodeView) {
+		return func(v *model.NodeView) { v.Status.Packages = map[string]bool{"ext": installed} }
+	}
 	has := func(x *sit, names ...string) *sit {
 		for _, name := range names {
-			x.did(model.OpAddPackage, name, ext)
+			x.view(name, reports(true))
 		}
 		return x
 	}
@@ -43,6 +46,9 @@ func TestExtraPackages(t *testing.T) {
 		{"but not without an absent node", has(adding(), "n1", "n2").silent("n3", 10*time.Second), "", "unreachable"},
 		{"a wrong name halts it", fails(withRestart(), "n1"), "part database halted", ""},
 		{"a busy package manager does not", fails(has(adding(), "n2", "n3"), "n1").blockers("locked"), "", "backoff"},
+		{"an agent of 0.7.0 is asked once", has(adding(), "n1").did(model.OpAddPackage, "n2", ext), "add-package n3", ""},
+		{"a package that was removed returns",
+			has(deployed(), "n1", "n2").did(model.OpAddPackage, "n3", ext).view("n3", reports(false)), "add-package n3", ""},
 		{"a new node installs first", empty(has(deployed(), "n1", "n2")), "add-package n3", ""},
 		{"and does not start without", empty(fails(has(deployed(), "n1", "n2"), "n3")), "", "backoff"},
 		{"unless the package is unproven", empty(fails(calm(3).format(state.Format).document(list), "n3")), "start n3", ""},

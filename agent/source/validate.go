@@ -156,7 +156,8 @@ func (c *checker) database(d model.Document) {
 			"the value must be a single non-empty line without control characters")
 	}
 	f := db.Failover
-	c.oneOf("database.failover.mode", string(f.Mode), string(model.FailoverManual), string(model.FailoverAutomatic))
+	c.oneOf("database.failover.mode", string(f.Mode), string(model.FailoverManual), string(model.FailoverAutomatic),
+		string(model.FailoverWhenPossible))
 	c.refuse(f.LeaseTTL != 0 && (f.LeaseTTL < model.MinLeaseTTL || f.LeaseTTL > model.MaxLeaseTTL),
 		"database.failover.leaseTTL",
 		"is %s; expected %s to %s", f.LeaseTTL, model.MinLeaseTTL, model.MaxLeaseTTL)

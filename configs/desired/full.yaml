@@ -44,8 +44,9 @@ database:
   failover:
     # With automatic, a failed primary is replaced in about leaseTTL plus one second, and
     # a partitioned primary is fenced; this requires three voters. With manual, an
-    # operator must run `ferryman failover`. The default is automatic only if there are
-    # several nodes and neither generation nor database is set.
+    # operator must run `ferryman failover`. whenPossible is automatic if nodes and the
+    # witnesses add up to three, and otherwise manual. The default is automatic only if
+    # there are several nodes and neither generation nor database is set.
     mode: automatic
     # How long the primary may accept writes without contact with the cluster, from 1s to
     # 60s. A shorter lease fails over sooner but tolerates less network and disk latency.

@@ -62,6 +62,7 @@ type Engine struct {
 	differs      locked.Value[[]string] // what would differ after a switchover
 	libraries    locked.Value[librarySurvey]
 	tendWarnings locked.Value[[]string]
+	keyWarnings  locked.Value[keyWarnings]
 	obstacles    locked.Value[monitor.Obstacles]
 	advice       locked.Value[[]string]
 	tls          locked.Value[*model.TLSStatus]

@@ -22,7 +22,8 @@ func sizeFor(memory, disk model.Bytes, nodes int) map[string]string {
 		return fmt.Sprintf("%dMB", min(max(size, least), most)/mebibyte)
 	}
 	// Each node may need two while it is cloned. The rest are for the agents and for other tools.
-	senders := strconv.Itoa(10 + 2*nodes)
+	// A smaller cluster may grow, and a change would need a restart.
+	senders := strconv.Itoa(10 + 2*max(nodes, 3))
 	return map[string]string{
 		"shared_buffers":       within(memory/4, 128*mebibyte, 64*gibibyte),
 		"effective_cache_size": within(memory/4*3, 128*mebibyte, 4096*gibibyte),

@@ -126,6 +126,7 @@ func (e *Engine) observe(
 		e.describeServing(st, in, p, data, out)
 		e.describeLimitPause(queryCtx, c, in, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
+		out.AddCauses(e.keyWarnings.Load().causes)
 		out.Upkeep, out.Advice, out.TLS = e.slots.PendingTasks(), e.advice.Load(), e.tls.Load()
 		if in.Replica {
 			out.Warnings = append(out.Warnings, e.backups.KeyWarnings()...)
@@ -232,7 +233,7 @@ func (e *Engine) describeServing(
 		out.Slots = e.slots.LogicalSlots(in, data)
 	}
 	if out.Initialised && out.Healthy {
-		out.Differs, out.Overridden = e.differs.Load(), e.overridden()
+		out.Differs, out.Overridden = e.differs.Load(), e.keyWarnings.Load().overridden
 	}
 	if found := e.libraries.Load(); out.Initialised {
 		out.Lacks, out.Unsurveyed = found.missing, !found.done && out.Streaming && !st.FollowsRemote()

@@ -27,6 +27,8 @@ type upkeep struct {
 	staleIndexes bool      // among them is a collation version
 	audited      time.Time // when overrides was last updated
 	overrides    []string
+	altered      []string  // those of overrides that are due to ALTER SYSTEM
+	asynchronous string    // the one of overrides that keeps commits from waiting as desired
 	counted      time.Time // when the obstacles were last updated
 	tlsInputs    string    // for which tendTLS has last looked
 	tlsWarnings  []string

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -93,22 +92,25 @@ func (e *Engine) publishWarnings() {
 		}
 	}
 	e.tendWarnings.Store(all)
-}
 
-const alteredWarning = "ALTER SYSTEM overrides the desired state for"
-
-// overridden returns model.Instance.Overridden.
-func (e *Engine) overridden() map[string]string {
-	keys := map[string]string{}
-	for _, warning := range e.tendWarnings.Load() {
-		if strings.HasPrefix(warning, alteredWarning) {
-			keys[warning] = "database.parameters"
-		} else if strings.HasPrefix(warning, access.EditedWarning) {
-			keys[warning] = "database.access"
-		}
+	keys := keyWarnings{overridden: map[string]string{}, causes: map[string]string{}}
+	for _, warning := range e.upkeep.altered {
+		keys.overridden[warning] = "database.parameters"
 	}
-	return keys
+	for _, warning := range e.access.Edited() {
+		keys.overridden[warning] = "database.access"
+	}
+	if e.upkeep.asynchronous != "" {
+		keys.causes["database.durability"] = e.upkeep.asynchronous
+	}
+	if len(e.upkeep.tlsWarnings) > 0 {
+		keys.causes["database.tls"] = e.upkeep.tlsWarnings[0]
+	}
+	e.keyWarnings.Store(keys)
 }
+
+// keyWarnings has model.Instance.Overridden and Causes.
+type keyWarnings struct{ overridden, causes map[string]string }
 
 // findOverrides returns a warning for each kind of setting that overrides the desired state.
 func (e *Engine) findOverrides(
@@ -125,9 +127,12 @@ func (e *Engine) findOverrides(
 	if e.settings.SyncSetting(st).Managed {
 		wanted[conf.StandbyNames] = st.Sync.Names
 	}
-	all := report.List(alteredWarning+" %s; "+
-		"run ALTER SYSTEM RESET and reload, or change the desired state",
-		conf.Overridden(e.data.ReadFile(conf.AutoName), wanted))
+	names := conf.Overridden(e.data.ReadFile(conf.AutoName), wanted)
+	all := report.List("ALTER SYSTEM overrides the desired state for %s; "+
+		"run ALTER SYSTEM RESET and reload, or change the desired state", names)
+	if e.upkeep.altered, e.upkeep.asynchronous = slices.Clone(all), ""; slices.Contains(names, conf.StandbyNames) {
+		e.upkeep.asynchronous = all[0]
+	}
 	if data, err := e.data.Path(); err == nil && st.Primary && !in.Replica && fsutil.HasAny(data, control.StandbySignal) {
 		all = append(all, "the primary has standby.signal in its data directory, so a restart will "+
 			"start a new timeline and empty unlogged tables; to avoid that, give the "+
@@ -169,6 +174,7 @@ func (e *Engine) findOverrides(
 			all = append(all, "synchronous_commit is off or local for the whole server, which overrides "+
 				"database.durability, so a failover can lose committed transactions; run ALTER SYSTEM "+
 				"RESET synchronous_commit or remove the setting from postgresql.conf, then reload")
+			e.upkeep.asynchronous = all[len(all)-1]
 		}
 	}
 	return append(all, report.List("synchronous_commit overrides database.durability for %s, so a failover "+

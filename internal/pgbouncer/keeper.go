@@ -94,7 +94,7 @@ func (k *keeper) follow(ctx context.Context, d *Directive) model.PoolerStatus {
 	defer cancel()
 	status, err := k.reconcile(ctx, *k.directive)
 	if status.Running = err == nil; err != nil {
-		status.Problem = err.Error()
+		status.Problem, status.Refused = err.Error(), errors.As(err, new(vulnerableError))
 	} else if k.lockout != nil {
 		status.Problem = "database.access: " + k.lockout.Error()
 	}

@@ -61,6 +61,13 @@ type process struct {
 	conn   *pgconn.PgConn
 }
 
+// vulnerableError refuses a version of PgBouncer.
+type vulnerableError string
+
+func (version vulnerableError) Error() string {
+	return model.DescribePoolerVulnerability(string(version))
+}
+
 // start runs PgBouncer with the files in dir. The caller must call stop.
 func start(ctx context.Context, dir string, d Directive) (*process, error) {
 	path, version, err := Find(ctx)
@@ -68,7 +75,7 @@ func start(ctx context.Context, dir string, d Directive) (*process, error) {
 		return nil, err
 	}
 	if d.NeedsFix && model.PoolerIsVulnerable(version) {
-		return nil, errors.New(model.DescribePoolerVulnerability(version))
+		return nil, vulnerableError(version)
 	}
 	program, err := os.Stat(path)
 	if err != nil {

@@ -70,7 +70,13 @@ func resumeInterruptedRollout(t *testing.T, file, gone string) {
 		t.Errorf("without %s, the freeze is %s\n%s", gone, asJSON(r.State.Frozen), harness.EventLog(r))
 	}
 	if frozen {
-		c.submit(t, model.Request{Kind: model.RequestUnfreeze, By: "a test"})
+		// A request whose leader was lost may have been committed, and is then refused.
+		c.await(t, "the freeze ends", func(r model.Report) error {
+			if r.State.Frozen == nil {
+				return nil
+			}
+			return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestUnfreeze, By: "a test"})
+		})
 	}
 	c.await(t, "a primary accepts writes", harness.Holds(func(r model.Report) bool {
 		n := r.View.Nodes[r.State.Primary.Node]

@@ -175,13 +175,9 @@ func (c *cluster) isIdle(since time.Time) bool {
 	return c.Time.Sub(since) >= settling
 }
 
-// add records a gap on a node, or of the whole cluster if id is empty. A cause without a remedy is
-// a message that may end with one.
+// add records a gap on a node, or of the whole cluster if id is empty. The remedy may be empty.
 func (c *cluster) add(key string, id model.NodeID, patience time.Duration, cause, remedy string, related ...string) *Gap {
 	cause = model.Brief(cause)
-	if i := strings.Index(cause, "; "); remedy == "" && i >= 0 {
-		cause, remedy = cause[:i], cause[i+len("; "):]
-	}
 	s, node := c.State, c.View.Nodes[id]
 	if a := c.active[id]; a.failures >= maxFailures && patience != working {
 		patience, cause = stuck, fmt.Sprintf("%s: operation %s keeps failing: %s", cause, a.op, model.Brief(a.reason))
@@ -239,21 +235,25 @@ func (c *cluster) serving(m model.Member) (all []model.ServiceStatus) {
 	return all
 }
 
-// explain returns what a node says about a key, if its agent is unreachable or has a warning that
-// contains the word, and otherwise cause.
-func (c *cluster) explain(id model.NodeID, word, cause string) string {
-	node := c.View.Nodes[id]
-	if !node.Reachable {
-		return "its agent is unreachable; start or reconnect the agent"
-	}
-	texts := slices.Clone(node.Status.Problems)
+// addExplained is like add, but prefers the cause that the node itself reports for the key.
+func (c *cluster) addExplained(key string, id model.NodeID, patience time.Duration, cause string, related ...string) {
+	node, remedy := c.View.Nodes[id], ""
+	reports := []map[string]string{node.Status.Causes}
 	for _, svc := range node.Status.Services {
-		texts = append(texts, svc.LastKnown().Warnings...)
+		reports = append(reports, svc.LastKnown().Causes)
 	}
-	if i := slices.IndexFunc(texts, func(text string) bool { return strings.Contains(text, word) }); i >= 0 {
-		return texts[i]
+	var reported string
+	for _, causes := range reports {
+		for _, concerned := range slices.Sorted(maps.Keys(causes)) {
+			if model.KeysOverlap([]string{key, "generation"}, concerned) { // no key is passed on without its generation
+				reported = cmp.Or(reported, causes[concerned])
+			}
+		}
 	}
-	return cause
+	if !node.Reachable {
+		reported, remedy = "its agent is unreachable", "start or reconnect the agent"
+	}
+	c.add(key, id, patience, cmp.Or(reported, cause), remedy, related...)
 }
 
 func hasWork(node model.NodeView) bool {

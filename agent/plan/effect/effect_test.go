@@ -18,6 +18,17 @@ func TestEveryEffectHasAComparison(t *testing.T) {
 	}
 }
 
+func TestGapHasTheCauseThatItsNodeReportsForTheKey(t *testing.T) {
+	f := newFixture()
+	f.synchronous(model.DurabilityRequired, 0, 0)
+	f.rollout(model.PartComplete)
+	f.in("n1").Warnings = []string{"synchronous_commit is local for one role", "a setting; undo it"}
+	f.in("n1").Causes = map[string]string{"database.tls": "another", "database.durability": "a setting; undo it"}
+	if gaps := Gaps(f.Report); len(gaps) != 1 || gaps[0].Cause != "a setting; undo it" {
+		t.Errorf("got %q", gaps)
+	}
+}
+
 var accepted = time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
 
 // fixture is a cluster of n1, n2 and n3, whose rollout has just completed.
@@ -124,6 +135,12 @@ func TestGaps(t *testing.T) {
 		"a node lacks it":       {func(f *fixture) { f.db.Parameters = parameters; f.lose("n2"); f.lose("n3") }, "database.parameters n1", later},
 		"its rules were edited": {func(f *fixture) { f.in("n2").Overridden = map[string]string{"edited": "database.access"} }, "database.access n2", later},
 		"a server ignores it":   {func(f *fixture) { f.in("n2").Overridden = map[string]string{"ALTER SYSTEM": "database.parameters"} }, "database.parameters n2", later},
+
+		"a package was removed": {func(f *fixture) {
+			f.db.Packages = []string{"ext"}
+			f.node("n1", func(v *model.NodeView) { v.Status.Packages = map[string]bool{"ext": true} })
+			f.node("n2", func(v *model.NodeView) { v.Status.Packages = map[string]bool{"ext": false} })
+		}, "database.packages n2", later},
 
 		"required":                     {change: func(f *fixture) { f.synchronous(required, 1, 1) }},
 		"commits are asynchronous":     {func(f *fixture) { f.synchronous(required, 0, 0) }, "database.durability n1", later},

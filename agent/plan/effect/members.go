@@ -17,8 +17,8 @@ func (c *cluster) compareNodes() {
 	shrinking, obstacle := c.unlessBlocked("shrink", "leave", "vote", "swap", "replace", "only-service")
 	switch {
 	case have < want:
-		patience, why := c.growth()
-		c.add("nodes", "", patience, cause+why, "")
+		patience, why, remedy := c.growth()
+		c.add("nodes", "", patience, cause+why, remedy)
 	case have > want:
 		c.add("nodes", "", shrinking, cause+obstacle, "")
 	}
@@ -33,23 +33,24 @@ func (c *cluster) compareNodes() {
 	}
 }
 
-// growth returns the patience for missing nodes, and a clause that says why they are missing.
-func (c *cluster) growth() (time.Duration, string) {
+// growth returns the patience for missing nodes, a clause that says why they are missing, and any
+// remedy.
+func (c *cluster) growth() (_ time.Duration, why, remedy string) {
 	hosts, request := c.View.Hosts, c.State.HostRequest
 	provisioner := cmp.Or(hosts.Provisioner, &model.ProvisionerStatus{})
 	switch {
 	case hosts.None || !hosts.Unmade.IsZero():
-		return stuck, ", and no provisioner; start agents on new hosts and let them join, or lower nodes"
+		return stuck, ", and no provisioner", "start agents on new hosts and let them join, or lower nodes"
 	case provisioner.Failures >= maxFailures && hosts.Failed.After(c.State.Accepted.At):
-		return stuck, ": " + cmp.Or(c.wait("provisioner"), provisioner.Problem)
+		return stuck, ": " + cmp.Or(c.wait("provisioner"), provisioner.Problem), ""
 	case request == nil || !request.Answered:
-		return settling, ": " + cmp.Or(c.wait("host-limit", "provisioner", "backoff"), c.wait("hosts"), "no hosts have been requested")
+		return settling, ": " + cmp.Or(c.wait("host-limit", "provisioner", "backoff"), c.wait("hosts"), "no hosts have been requested"), ""
 	case c.Time.Sub(latest(request.At, hosts.Stable)) > c.View.Limits.ProvisionTimeout.Std()-settling && hosts.Provisioner == nil:
 		// Such a server reports no failures.
-		return stuck, ": the requested hosts have not joined; check the API server and their logs"
+		return stuck, ": the requested hosts have not joined", "check the API server and their logs"
 	}
 	patience, obstacle := c.unlessBlocked("host-limit")
-	return patience, cmp.Or(obstacle, ": "+cmp.Or(c.wait("provisioner"), c.wait("hosts"), "hosts have been requested"))
+	return patience, cmp.Or(obstacle, ": "+cmp.Or(c.wait("provisioner"), c.wait("hosts"), "hosts have been requested")), ""
 }
 
 // unlessBlocked returns the patience for work without a deadline. If the planner waits with one of

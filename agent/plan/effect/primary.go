@@ -30,7 +30,7 @@ func (c *cluster) compareFailover() {
 		c.add(mode, s.Primary.Node, settling, cmp.Or(c.wait("lease"), "the primary's lease is not enforced"), "")
 	case s.Members[s.Primary.Node].Want == model.WantMaintenance || s.Rollout.Open(): // these extend the lease
 	case lease.Length != wanted || held != nil && held.Length != wanted:
-		c.add(ttl, s.Primary.Node, settling+wanted.Std(), c.explain(s.Primary.Node, "lease", "the primary's lease has another length"), "")
+		c.addExplained(ttl, s.Primary.Node, settling+wanted.Std(), "the primary's lease has another length")
 	}
 }
 
@@ -62,7 +62,7 @@ func (c *cluster) compareDurability() {
 	case slices.ContainsFunc(s.Steps, func(st model.Step) bool { return st.Op == model.OpSync && st.Open() }):
 		add("the synchronous replicas are being changed", "")
 	case in.SyncReplicas < least || in.SyncReplicas > db.Confirms():
-		add(c.explain(id, "synchronous_", fmt.Sprintf("commits wait for %d replicas instead of %d", in.SyncReplicas, db.Confirms())), "")
+		c.addExplained(key, id, settling, fmt.Sprintf("commits wait for %d replicas instead of %d", in.SyncReplicas, db.Confirms()), related...)
 	case s.Primary.SyncReplicas < least && catchingUp >= least:
 		c.add(key, id, working, "the synchronous replicas are catching up", "", related...)
 	case s.Primary.SyncReplicas < least:

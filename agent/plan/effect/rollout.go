@@ -70,18 +70,12 @@ func (c *cluster) compareAgents(goal model.Target) {
 }
 
 func (c *cluster) compareDatabases(goal model.Goal) {
-	failed := map[model.NodeID]string{}
-	for _, st := range c.State.Steps { // a node that came later gets the packages from repair
-		if st.Op == model.OpAddPackage && !st.Open() && st.Outcome.Status != model.StatusCancelled &&
-			len(st.Args.Packages) > 0 && slices.Contains(goal.Packages, st.Args.Packages[0]) {
-			if delete(failed, st.Node); !st.Outcome.Done() {
-				failed[st.Node] = st.Args.Packages[0] + " cannot be installed: " + st.Outcome.Reason
-			}
-		}
-	}
 	for _, m := range c.databases {
-		if failed[m.ID] != "" {
-			c.add("database.packages", m.ID, settling, failed[m.ID], "")
+		for _, name := range goal.Packages { // a node that came later gets them from repair
+			if installed, known := c.View.Nodes[m.ID].Status.Packages[name]; known && !installed {
+				c.add("database.packages", m.ID, settling, name+" is not installed", "")
+				break
+			}
 		}
 		if host, _ := c.View.Hosts.Provisioner.Host(m.Name); host.Template != "" && host.Template != goal.Template {
 			c.add("provisioning.template", m.ID, settling, fmt.Sprintf("its host has template %q", host.Template),

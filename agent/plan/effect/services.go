@@ -17,7 +17,7 @@ func (c *cluster) compareGenerations() {
 		for _, m := range c.databases {
 			passed := c.View.Nodes[m.ID].Status.Generation
 			if passed != 0 && passed != c.doc.Generation && model.KeysOverlap(c.State.Accepted.Changed, key) && len(c.serving(m)) > 0 {
-				c.add(key, m.ID, settling, c.explain(m.ID, "desired state", "its agent has not passed the change on to the database"), "")
+				c.addExplained(key, m.ID, settling, "its agent has not passed the change on to the database")
 			}
 		}
 	}
@@ -35,8 +35,8 @@ func (c *cluster) compareSources() {
 		for _, svc := range c.serving(m) {
 			in := svc.LastKnown()
 			if !slices.Contains(policy.Sources, in.Following) || !in.Streaming && c.doc.NodeSettings[m.Name].ApplyDelay == 0 {
-				c.add("standby.sources", m.ID, settling, c.explain(m.ID, "only from the archive",
-					cmp.Or(in.Reason, "its database streams from none of the sources")), "", "standby.sourceCA")
+				c.addExplained("standby.sources", m.ID, settling,
+					cmp.Or(in.Reason, "its database streams from none of the sources"), "standby.sourceCA")
 			}
 		}
 	}
@@ -47,9 +47,7 @@ func (c *cluster) compareTLS() {
 	policy, verifiable := c.doc.Database.TLS, c.State.DatabaseCA.Verifiable()
 	for _, m := range c.databases {
 		for _, svc := range c.serving(m) {
-			add := func(key, word, cause string) {
-				c.add(key, m.ID, settling, c.explain(m.ID, word, cause), "", "database.tls")
-			}
+			add := func(key, cause string) { c.addExplained(key, m.ID, settling, cause, "database.tls") }
 			tls := cmp.Or(svc.LastKnown().TLS, &model.TLSStatus{})
 			// An older agent reports neither the addresses nor the ports.
 			missing := slices.IndexFunc(policy.Names, func(name string) bool {
@@ -60,14 +58,14 @@ func (c *cluster) compareTLS() {
 			})
 			switch {
 			case !policy.Managed && tls.Port != "":
-				add(managed, "database.tls.port", "port "+tls.Port+" is still open")
+				add(managed, "port "+tls.Port+" is still open")
 			case !policy.Managed || !svc.LastKnown().Initialised:
 			case !slices.Contains(verifiable, svc.Address):
-				add(managed, "certificate", "the database does not present Ferryman's certificate, so clients that verify it fail")
+				add(managed, "the database does not present Ferryman's certificate, so clients that verify it fail")
 			case missing >= 0:
-				add("database.tls.names", "certificate", "the database's certificate is not valid for "+policy.Names[missing])
+				add("database.tls.names", "the database's certificate is not valid for "+policy.Names[missing])
 			case tls.Addresses != "" && policy.Port != 0 && (tls.Port != strconv.Itoa(policy.Port) || tls.Only != policy.Only):
-				add("database.tls.port", "database.tls.port", "the database listens on other ports")
+				add("database.tls.port", "the database listens on other ports")
 			}
 		}
 	}
@@ -84,7 +82,7 @@ func (c *cluster) comparePoolers() {
 		case !policy.Enabled:
 		case pooler != nil && pooler.Problem != "":
 			patience := settling
-			if strings.Contains(pooler.Problem, model.PoolerVulnerability) && !policy.AcceptsVulnerability() {
+			if pooler.Refused && !policy.AcceptsVulnerability() {
 				patience = stuck
 			}
 			c.add("database.pooler", m.ID, patience, pooler.Problem, "")

@@ -31,7 +31,7 @@ var keyChoices = map[string][]any{
 	"log.level":                    {"debug", "info", "warn", "error"},
 	"log.format":                   {"text", "json"},
 	"database.supervisor":          {config.SupervisorProcess, config.SupervisorSystemd},
-	"database.failover.mode":       {model.FailoverManual, model.FailoverAutomatic},
+	"database.failover.mode":       {model.FailoverManual, model.FailoverAutomatic, model.FailoverWhenPossible},
 	"database.pooler.roles.*.mode": {model.PoolTransaction, model.PoolSession},
 	"database.durability": {
 		model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal, model.DurabilityDefault,

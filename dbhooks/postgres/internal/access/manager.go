@@ -43,3 +43,6 @@ func (m *Manager) ResetUpkeep() {
 
 // Warnings returns the findings of the last Tend. Only Tend's goroutine may call it.
 func (m *Manager) Warnings() []string { return slices.Concat(m.warnings, m.edited) }
+
+// Edited returns those of Warnings that say that the desired rules were edited by hand.
+func (m *Manager) Edited() []string { return m.edited }

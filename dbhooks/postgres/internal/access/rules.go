@@ -54,16 +54,13 @@ func SplitRules(text string) (rules []string) {
 	return rules
 }
 
-// EditedWarning begins the warning about a pg_hba.conf that no longer has the desired rules.
-const EditedWarning = "the rules of database.access have been edited by hand"
-
 // findEdit returns a warning if the file at path has other rules than those of the desired state.
 func (m *Manager) findEdit(path string) []string {
 	text, err := os.ReadFile(path)
 	if lines := m.data.AccessLines(); err != nil || lines == "" || slices.Equal(SplitRules(string(text)), SplitRules(string(m.render(lines)))) {
 		return nil // Tend reports a file that it cannot read
 	}
-	return []string{EditedWarning + " in " + path + "; undo the edit and reload, or make it in the desired state"}
+	return []string{"the rules of database.access have been edited by hand in " + path + "; undo the edit and reload, or make it in the desired state"}
 }
 
 // writeRules writes the pg_hba.conf rules of the desired state to path, or restores the host's own

@@ -243,7 +243,7 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instanc
 	case problem == "":
 		out.Healthy = true
 		if why := m.remote.progress.Load().unstreamed; why != "" {
-			out.Warnings = append(out.Warnings, "the standby gets WAL only from the archive: "+why)
+			out.WarnAbout("standby.sources", "the standby gets WAL only from the archive: "+why)
 		}
 	default:
 		out.Reason = "the standby cannot get WAL from the source cluster: " + problem

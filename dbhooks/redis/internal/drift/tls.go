@@ -34,7 +34,10 @@ type tlsVerdict struct {
 // DescribeTLS adds the server's encryption to out, which has its role.
 func (w *Watcher) DescribeTLS(out *model.Instance) {
 	v := w.tls.Load()
-	if out.Warnings = append(out.Warnings, v.warnings...); v.status != nil {
+	for _, warning := range v.warnings {
+		out.WarnAbout("database.tls", warning)
+	}
+	if v.status != nil {
 		out.TLS = new(*v.status)
 		out.TLS.Unverified = out.TLS.Unverified && out.Following != ""
 	}

@@ -341,6 +341,8 @@ func (k *clusterCreator) productionDefaults() string {
 		if d.CheckSynchronous != nil {
 			database += "  durability: required\n"
 		}
+	} else if d.SinglePrimary {
+		database += "  failover:\n    mode: whenPossible\n"
 	}
 	if d.ManagedTLS {
 		database += "  tls:\n    managed: true\n"

@@ -162,7 +162,7 @@ func desiredShowCommand() *cobra.Command {
 // automatic failover explicit, because only the minimal form, which has no generation, implies it.
 func activeDocument(s model.State) model.Document {
 	doc := s.Accepted.Document
-	if s.FailoverMode() == model.FailoverAutomatic {
+	if s.FailoverMode() == model.FailoverAutomatic && doc.Database.Failover.Mode == "" {
 		doc.Database.Failover.Mode = model.FailoverAutomatic
 	}
 	return doc

@@ -250,6 +250,7 @@ status:
   crashed: When the server last began a crash recovery of its own, without having exited. A later time causes an event.
   lastError: Last fatal line in the log of a server that is down or cannot replicate.
   pid: Process ID of the server, if known.
+  causes: Maps a key or block of the desired state to the one of `warnings` that explains it if that key is not in effect.
   overridden: Maps each of `warnings` that says that a key of the desired state is not in effect to that key, such as `database.parameters`.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.

@@ -7,14 +7,12 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/backupstore"
 	"ferryman/model"
 	"ferryman/render"
 	"ferryman/upgrade"
@@ -265,7 +263,7 @@ func (p *Preview) checkRepositories(ctx context.Context, agent rpc.Preflighter) 
 			for _, why := range v.Blockers {
 				text := name + " cannot use backup repository " + repository.String() + ": " + why
 				// `ferryman backups reclaim` needs a published repository.
-				if p.addsRepository && strings.Contains(why, backupstore.ErrNotOwner.Error()) {
+				if p.addsRepository && v.Backup != nil && v.Backup.Invalid {
 					p.Warnings = append(p.Warnings, text)
 				} else {
 					p.Blockers = append(p.Blockers, text)

@@ -169,8 +169,10 @@ func (r Request) desiredFile() string {
 // settings, and gets manual failover, because its clients may not follow a new primary yet.
 func (p *planner) firstDesiredState() []byte {
 	mode := model.FailoverAutomatic
-	if p.Nodes < 3 || p.Adopt {
+	if p.Adopt {
 		mode = model.FailoverManual
+	} else if p.Nodes < 3 {
+		mode = model.FailoverWhenPossible
 	}
 	text := fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
 		p.Cluster, p.Nodes, p.Engine.Name, mode)

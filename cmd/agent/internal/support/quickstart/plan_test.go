@@ -1,6 +1,7 @@
 package quickstart
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -184,6 +185,7 @@ func TestPlan(t *testing.T) {
 		"joins a cluster that does not":    {request: Request{Content: admitting, Invitation: invited(password)}, want: "rules with TLS: false"},
 		"data":                             {request: Request{Content: holding(engine.PrimaryData)}, want: "pass --adopt", not: "systemctl"},
 		"adopted":                          {request: Request{Content: holding(engine.PrimaryData), Adopt: true, Memory: 8 << 30}, want: "mode: manual", not: "systemctl stop\nmv \nshared_buffers"},
+		"one node":                         {request: Request{Nodes: 1}, want: "mode: whenPossible"},
 		"replaced":                         {request: Request{Content: holding(engine.PrimaryData), ReplaceData: true}, want: "as \"postgres\": sh -c for path"},
 		"bootstrap from a replica":         {request: Request{Content: holding(engine.ReplicaData)}, want: "is a replica", not: "systemctl"},
 		"a replica joins": {request: Request{Content: holding(engine.ReplicaData), Invitation: invited(password), Token: "T"},
@@ -239,7 +241,7 @@ func TestPlan(t *testing.T) {
 		writeFiles(t, root, debian)
 		writeFiles(t, root, map[string]string{"agent.yaml": string(packaged)})
 		r.Host, r.Out, r.Program, r.ConfigPath = host, io.Discard, "ferryman", filepath.Join(root, "agent.yaml")
-		r.Name, r.Address, r.Cluster, r.Nodes = "n1", "n1", "orders", 3
+		r.Name, r.Address, r.Cluster, r.Nodes = "n1", "n1", "orders", cmp.Or(r.Nodes, 3)
 		if tt.instance != "" {
 			r.ConfigPath = filepath.Join(root, config.Instance(tt.instance).ConfigFile())
 		}
