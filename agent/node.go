@@ -222,6 +222,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Self:          func() model.NodeID { return n.self.ID },
 		ManagerIsBusy: installer.ManagerIsBusy,
 		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },
+		CaughtUp:      n.caughtUp.Load,
 		DialBackup: func(ctx context.Context, s model.Step, address string) (io.ReadWriteCloser, error) {
 			return n.executor.DialBackup(ctx, s, address)
 		},

@@ -16,7 +16,7 @@ import (
 // agentStop is the part of a running agent that concerns such stops.
 type agentStop struct {
 	stopping bool
-	served   uint64 // the serial of the suspension in which it has seen its database accept writes
+	served   uint64 // the last epoch in which it has seen its database accept writes
 }
 
 const (
@@ -120,15 +120,17 @@ func (w *world) restartSuspendedPrimary() {
 // reopenWithoutLeader repeats the runner's loop of that name.
 func (w *world) reopenWithoutLeader(n *simNode) {
 	s := n.knows
-	if w.kind != kindStops || !n.alive || !n.agent || n.paused || !n.informed || s.Suspension == nil || s.Primary.Node != n.id {
+	if w.kind != kindStops || !n.alive || !n.agent || n.paused || !n.informed || s.Primary.Node != n.id {
 		return
 	}
-	in := w.status(n).Services[0].Instance
-	if proof.ServesSuspended(s, n.id, in) {
-		n.served = s.Suspension.Serial
+	if n.db.running && n.db.writable && !n.db.hung {
+		n.served = n.db.epoch
 	}
-	hasLeader := w.leader != nil && w.linked(n, w.leader)
-	if n.served != s.Suspension.Serial || !in.Running || in.Writable || in.Unobservable != "" || hasLeader || len(n.running) > 0 {
+	if s.Suspension == nil {
+		return
+	}
+	in, hasLeader := w.status(n).Services[0].Instance, w.leader != nil && w.linked(n, w.leader)
+	if n.served != s.Primary.Epoch || !in.Running || in.Writable || in.Unobservable != "" || hasLeader || len(n.running) > 0 {
 		return
 	}
 	replicas := map[string]model.Place{}

@@ -101,6 +101,8 @@ type Deps struct {
 	Paused func() bool
 	// HasLeader reports whether this node knows of a Raft leader. Nil means always.
 	HasLeader func() bool
+	// CaughtUp reports whether State is as new as before the agent started. Nil means always.
+	CaughtUp func() bool
 	// ManagerIsBusy reports whether the package manager is changing packages. Nil means never.
 	ManagerIsBusy func() bool
 	// StartHostTask starts the root unit for an operation on the host. Nil means that there is
@@ -162,7 +164,7 @@ func (d Deps) withDefaults() Deps {
 	}
 	d.Leased, d.LosingLease = orAlways(d.Leased, false), orAlways(d.LosingLease, false)
 	d.Paused = orAlways(d.Paused, false)
-	d.HasLeader = orAlways(d.HasLeader, true)
+	d.HasLeader, d.CaughtUp = orAlways(d.HasLeader, true), orAlways(d.CaughtUp, true)
 	d.ManagerIsBusy = orAlways(d.ManagerIsBusy, false)
 	if d.Before == nil {
 		d.Before = func(context.Context, model.Step) {}

@@ -1,6 +1,8 @@
 package runner_test
 
 import (
+	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +55,56 @@ func TestRestartWithoutLeader(t *testing.T) {
 				time.Sleep(15 * time.Second)
 				if got := a.service(t).Unit.Active; got != tt.want {
 					t.Errorf("restarted: got %v, want %v", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
+type engineWithoutPeers struct{ dbhooks.Engine }
+
+func (engineWithoutPeers) LocatePeer(context.Context, string) (model.Place, error) {
+	return model.Place{}, model.ErrUnavailable
+}
+
+// The database restarts at the instant at which the suspension begins.
+func TestReopenWithoutLeader(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		leader, replaying, newAgent, want bool
+	}{
+		"a suspended primary reopens":                {want: true},
+		"that is left to the leader if there is one": {leader: true},
+		"an outdated state permits nothing":          {replaying: true},
+		"a new agent cannot rule out a reboot":       {newAgent: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := newHost(t)
+				var suspension atomic.Pointer[model.Suspension]
+				deps := h.deps()
+				deps.Services[0].Engine = engineWithoutPeers{h.db}
+				deps.HasLeader, deps.CaughtUp = func() bool { return tt.leader }, func() bool { return !tt.replaying }
+				deps.Self = func() model.NodeID { return "n1" }
+				deps.State = func() model.State {
+					return model.State{Primary: model.Primary{Node: "n1", Epoch: 1}, Suspension: suspension.Load()}
+				}
+				a := run(t, deps)
+				a.must(t, step(1, model.OpStart, model.Args{}))
+				a.must(t, step(2, model.OpInitialise, model.Args{Epoch: 1}))
+				a.must(t, step(3, model.OpPromote, model.Args{Epoch: 1}))
+				if tt.newAgent {
+					a.end()
+				}
+				suspension.Store(&model.Suspension{Serial: 1})
+				h.units.Exit("db", 0)
+				if tt.newAgent {
+					a = run(t, deps)
+				}
+				a.must(t, step(4, model.OpStart, model.Args{}))
+				time.Sleep(10 * time.Second)
+				if got := a.service(t).Instance.Writable; got != tt.want {
+					t.Errorf("writable: got %v, want %v", got, tt.want)
 				}
 			})
 		})

@@ -17,22 +17,22 @@ import (
 const reopenEvery = time.Second
 
 // reopenWithoutLeader lets a primary that restarts during a suspension accept writes again, as an
-// unmanaged server would. Only the agent that has seen it serve in that suspension may do so.
+// unmanaged server would. Only an agent that has seen it accept writes in this epoch may do so.
 func (w *watcher) reopenWithoutLeader(ctx context.Context) {
 	locator, ok := w.svc.Engine.(dbhooks.PeerLocator)
 	if !ok || w.r.deps.State == nil || w.r.deps.Self == nil {
 		return
 	}
-	var served uint64 // the serial of that suspension
 	var reported string
 	for pause(ctx, wait.Tick(reopenEvery)) == nil {
+		if !w.r.deps.CaughtUp() { // an older state can have a suspension that has ended
+			continue
+		}
 		s, in := w.r.deps.State(), w.status().Current()
 		switch {
-		case s.Suspension == nil || s.Primary.Node != w.r.deps.Self():
-			served = 0
-		case proof.ServesSuspended(s, w.r.deps.Self(), in):
-			served, reported = s.Suspension.Serial, ""
-		case served == s.Suspension.Serial && in.Running && !in.Writable && in.Unobservable == "" && !w.r.deps.HasLeader():
+		case s.Suspension == nil || s.Primary.Node != w.r.deps.Self() || in.Writable:
+			reported = ""
+		case w.writableIn.Load() == s.Primary.Epoch && in.Running && in.Unobservable == "" && !w.r.deps.HasLeader():
 			if err := w.reopen(ctx, locator); err == nil {
 				w.r.log.Info("the restarted primary accepts writes again without a Raft leader", "service", w.svc.Slot)
 			} else if err.Error() != reported {

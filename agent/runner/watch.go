@@ -41,6 +41,8 @@ type watcher struct {
 	promotionsSeen uint64
 
 	unplanned atomic.Pointer[unplanned]
+	// writableIn is the last epoch in which this agent has seen the database accept writes.
+	writableIn atomic.Uint64
 
 	mu       sync.Mutex
 	instance model.Instance
@@ -237,6 +239,9 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 		w.alive, w.promotionsSeen = &unit.StartID, promotions
 	case !unit.Active, err == nil && !instance.Running:
 		w.alive = nil
+	}
+	if err == nil && instance.Running && instance.Writable {
+		w.writableIn.Store(instance.Epoch)
 	}
 	instance.LastError = cmp.Or(w.lastError(ctx, instance), instance.LastError)
 	other := w.foreignProcess(ctx, unit, instance)

@@ -10,16 +10,10 @@ import (
 	"ferryman/model"
 )
 
-// ServesSuspended reports whether node id is the primary of a suspension, and its database, whose
-// status is in, accepts writes in the current epoch.
-func ServesSuspended(s model.State, id model.NodeID, in model.Instance) bool {
-	return s.Suspension != nil && s.Primary.Node == id && in.Running && in.Writable && in.Epoch == s.Primary.Epoch
-}
-
 // WhyNotReopen returns why the restarted database of the primary, whose status is in, must wait for
-// a Raft leader before it accepts writes, or "". The caller must have seen ServesSuspended in this
-// suspension, and must have kept running since, so that its host has too. replicas has the places
-// of the other members' databases that respond, by address.
+// a Raft leader before it accepts writes, or "". The caller must have seen the database accept
+// writes in the current epoch, and must have kept running since, so that its host has too. replicas
+// has the places of the other members' databases that respond, by address.
 //
 // No other node can have been promoted: without a lease, that takes a fence of this database, or an
 // operator's confirmation that its host is down.
