@@ -53,6 +53,24 @@ func SyncReplicas(r model.Report, primary model.ServiceStatus, except model.Node
 	return certain, doubtful
 }
 
+// foreignSyncNames returns the names in the primary's synchronous setting that are not members, if
+// the members in it could never confirm a commit by themselves.
+func foreignSyncNames(r model.Report, primary model.ServiceStatus) []string {
+	in := primary.LastKnown()
+	foreign := slices.DeleteFunc(slices.Clone(in.SyncOf), func(name string) bool {
+		for _, m := range r.State.Members {
+			if slices.ContainsFunc(m.Services, func(svc model.Service) bool { return svc.Address == name }) {
+				return true
+			}
+		}
+		return false
+	})
+	if slices.Contains(foreign, "*") || len(in.SyncOf)-len(foreign) >= in.SyncReplicas {
+		return nil
+	}
+	return foreign
+}
+
 // replyMargin is how late a replica's periodic message may be.
 const replyMargin = 3 * time.Second
 

@@ -70,6 +70,11 @@ func TestAssessWrites(t *testing.T) {
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},
 		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 streaming, 1 required"},
 		{"replica not eligible", func(p *pair) { p.primary.SyncOf = []string{"n3:1"} }, no, "0 streaming"},
+		{"a wrong name is not the network's fault", func(p *pair) {
+			p.primary.SyncOf, p.primary.CommitsStalled = []string{"nobody"}, true
+			p.primary.Detail = &model.Detail{Silence: model.Duration(time.Minute)}
+			p.View.Nodes["n2"].Status.Services[0].Peers = &model.PeerCheck{Failed: map[string]string{"n1:1": "timeout"}}
+		}, no, "names nobody, which is not a member"},
 		{"replica stalled", func(p *pair) {
 			node := p.View.Nodes["n2"]
 			node.StalledSince, node.Contact = time.Unix(100, 0), time.Unix(110, 0)
