@@ -289,7 +289,7 @@ func (w *world) leaseUnsettled() string {
 	case !w.holds(w.byID(p.Node), p.Epoch):
 		return "the lease is not held"
 	}
-	return ""
+	return w.zonesUnsettled()
 }
 
 // isDead reports whether an operator may declare n dead: it accepts no writes and is not about to.

@@ -103,6 +103,9 @@ func (w *world) place(n *simNode) {
 	if w.kind == kindRoles {
 		w.offerRoles(n)
 	}
+	if w.zoneCycle != "" {
+		n.zone = string(w.zoneCycle[(w.made-1)%len(w.zoneCycle)])
+	}
 	if w.kind != kindGroups {
 		return
 	}

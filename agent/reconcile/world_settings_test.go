@@ -19,6 +19,8 @@ type settingsModel struct {
 	namedSync bool       // durability is required, and the primary counts replicas by name
 	byDefault bool       // the servers leave synchronous replication to the default durability
 
+	zoneCycle string // with the default durability, the zones of successive hosts
+
 	ruledOutAt map[uint64][]model.NodeID // by step ID, as of the step's commit
 }
 
@@ -43,6 +45,25 @@ func (w *world) chooseSettings(seed uint64) {
 	}
 	w.namedSync = w.eventful && w.sync > 0 && !w.volatile
 	w.byDefault = w.auto && w.sync == 0 && w.kind == kindStops && rand.NewPCG(seed, 71).Uint64()%4 > 0
+	if w.byDefault {
+		w.zoneCycle = []string{"", "aab", "aba", "abc"}[rand.NewPCG(seed, 72).Uint64()%4]
+	}
+}
+
+// zonesUnsettled returns why the loss of the primary's zone could lose acknowledged writes although
+// another zone has a replica, or "".
+func (w *world) zonesUnsettled() string {
+	p := w.primary()
+	if !slices.ContainsFunc(w.replicas(), func(n *simNode) bool { return n.zone != p.zone }) {
+		return ""
+	}
+	for _, n := range w.replicas() {
+		if n.zone == p.zone && w.confirms(p, n) {
+			return n.name + " confirms commits in the primary's zone"
+		}
+	}
+	w.counts["settled with commits in another zone"]++
+	return ""
 }
 
 func (w *world) roll(limit time.Duration) time.Duration {

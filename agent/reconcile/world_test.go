@@ -140,9 +140,9 @@ func (w *world) host() *simNode {
 }
 
 func (w *world) member(n *simNode) model.Member {
-	m := model.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []model.Service{serviceOf(n)}, LeaveOnTerminate: w.minimal}
+	m := model.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Zone: n.zone, Services: []model.Service{serviceOf(n)}, LeaveOnTerminate: w.minimal}
 	if w.hasTiers() {
-		m.Zone, m.Services = n.zone, n.services()
+		m.Services = n.services()
 	}
 	return m
 }
