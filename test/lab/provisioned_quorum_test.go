@@ -50,7 +50,9 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 	lost := without(s.hosts(t), survivor)
 	s.mustFail(t, "api", "ferryman recover --yes --accept lost-writes,split-brain", "no recovery is needed")
 
-	// The majority revokes a key that the survivor still has, and then reaches only the repository.
+	s.refuseOnPartitionedNode(t, survivor, lost)
+
+	// The majority revokes a key and rotates secrets, and then reaches only the repository.
 	idle.Store(true) // no command could save rows that the survivor never gets
 	s.operate(t, "ferryman status")
 	s.lab(t, append([]string{"cut", survivor}, lost...)...)
@@ -63,6 +65,10 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 		}
 		return nil
 	})
+	s.operate(t, "ferryman rotate password --on "+lost[0]+" >new-password")
+	s.run(t, lost[0], "ferryman certs rotate")
+	s.awaitOutput(t, "api", "status -o json --on "+lost[0], `"renewal"`)
+	s.run(t, survivor, "cp /var/lib/ferryman/tls/node.key /srv/old.key")
 	s.lab(t, append([]string{"cut", "api"}, lost...)...)
 	s.mustFail(t, "api", "ferryman recover --yes --accept lost-writes,split-brain", "still renews the heartbeat")
 
@@ -70,6 +76,13 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 	s.lab(t, "heal")
 	idle.Store(false)
 	s.recoverAndKeep(t, lost...)
+	harness.Slow.Until(t, "the survivor has repeated the rotations", func() error {
+		check := "cmp -s /var/lib/ferryman/tls/node.key /srv/old.key && exit 1; PGPASSWORD=" + s.file(t, "new-password") + superuserLogin
+		if out, err := s.try(survivor, "sh", "-c", check); err != nil {
+			return errors.New(out)
+		}
+		return nil
+	})
 	s.returnLate(t, survivor, lost)
 	s.release(t, lost...)
 	s.checkRows(t, read)
@@ -90,6 +103,17 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 			t.Errorf("%s has another password", host)
 		}
 	}
+}
+
+// refuseOnPartitionedNode runs the recovery on a replica whose peers keep serving.
+func (s *provisionedCluster) refuseOnPartitionedNode(t *testing.T, node string, others []string) {
+	t.Helper()
+	s.lab(t, append([]string{"cut", node}, others...)...)
+	s.run(t, node, "systemctl stop ferryman")
+	s.mustFail(t, node, "runuser -u postgres -- ferryman recover --yes --accept lost-writes,split-brain", "a partitioned majority")
+	s.lab(t, "heal")
+	s.run(t, node, "systemctl start ferryman")
+	s.awaitReplaced(t)
 }
 
 // recoverWithout follows the guide after the loss of a quorum, until the cluster is whole again.
