@@ -134,6 +134,8 @@ func whyPrimaryNeedsAgents(c *facts.Cluster, n upgrade.Node) string {
 		return "the Raft leader does not know yet whether the agent on " + unpolled.Name() + " is running"
 	case s.Failover != nil && c.Now.Sub(s.Failover.Began) < roleChangeGrace:
 		return "a failover is in progress, and may not finish while this agent is stopped"
+	case n.View.Reachable && isRestartingPrimary(c, n):
+		return "the primary " + n.Name() + " is being restarted, and will stay down without the agents"
 	case !n.View.Reachable || !c.PrimaryService().Up():
 		return ""
 	case c.Steps.IsBecomingWritable(n.ID()):
@@ -149,6 +151,19 @@ func whyPrimaryNeedsAgents(c *facts.Cluster, n upgrade.Node) string {
 		return "commits on " + n.Name() + " still wait for a replica, and will block if the replicas stop"
 	}
 	return ""
+}
+
+// isRestartingPrimary reports whether Ferryman has begun to restart the database of the primary n,
+// and it does not accept writes again yet.
+func isRestartingPrimary(c *facts.Cluster, n upgrade.Node) bool {
+	slot := c.State.Primary.Slot
+	stops := c.Steps.Attempts(n.ID(), slot, model.OpStop, 0)
+	if len(stops) == 0 || c.State.Shutdown.KeepsStopped() {
+		return false
+	}
+	stop := stops.Last()
+	promotion := c.Steps.LastClosed(n.ID(), slot, model.OpPromote, stop.ID)
+	return stop.Open() || stop.Outcome.Done() && (promotion == nil || !promotion.Outcome.Done()) && !c.PrimaryService().Current().Writable
 }
 
 // leaseSlack allows for the time between the extension of a lease and the check of it.

@@ -51,8 +51,11 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 		}
 		return n.Primary || c.SinglePrimary && facts.HasOnlyDatabase(c, n) || facts.PrimaryLacksDataOf(c, n) ||
 			facts.WhyAllCopiesNeeded(c) != "" || facts.WhyLastReplica(c, n) != ""
-	case model.WantMaintenance: // a former primary becomes a replica before its agent stops
-		return c.LeaseEnforced() && !n.Primary && facts.AllRunning(n)
+	case model.WantMaintenance:
+		if n.Primary { // an aborted switchover has shut it down
+			return candidates.IsBeingRestored(c, n) && n.View.Status.DatabasesStay
+		}
+		return c.LeaseEnforced() && facts.AllRunning(n) // a former primary becomes a replica before its agent stops
 	}
 	return n.Member.Want == model.WantActive
 }

@@ -171,6 +171,8 @@ func (c *cluster) whyNotConverged() string {
 		return "a failover is open"
 	case s.Switchover != nil:
 		return "a switchover is open"
+	case s.Suspension != nil:
+		return "a suspension lasts"
 	case len(s.NodeRequests) > 0:
 		return "a request is pending"
 	case c.whyHostsUnfinished() != "":
@@ -194,6 +196,8 @@ func (c *cluster) whyNotConverged() string {
 		switch goal := part.Goal().Target; {
 		case c.hosts[sv.node].agentDown:
 			return "a host is unreachable"
+		case !c.hosts[sv.node].exitsBy.IsZero():
+			return "an agent is stopping"
 		case c.lags(sv):
 			return "a server lags"
 		case sv.stage == reserve:
@@ -245,6 +249,8 @@ func (c *cluster) checkStalled() {
 	candidate = candidate && !(c.state.Major.In(model.MajorUndone) && c.state.Primary.SyncReplicas == 0)
 	// Nor can anybody know that of a replica whose lost primary was committing without it.
 	candidate = candidate && !(c.byDefault && c.state.Primary.SyncReplicas == 0 && c.hosts[c.primary().node].agentDown)
+	// A primary that gave up its lease for stopping agents may still be running.
+	candidate = candidate && !(c.stopAnnounced && !c.state.Primary.Lease.IsEnforced() && c.hosts[c.primary().node].agentDown)
 	if p := c.primary(); c.byDefault && p != nil && p.writable && broken < 2 && !c.canCommit(p) && !c.hosts[p.node].agentDown && c.hosts[p.node].failing == "" {
 		c.failStalled("the default durability leaves commits blocked")
 	}

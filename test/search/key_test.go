@@ -72,7 +72,7 @@ func (c *cluster) hashHosts(h *hasher) {
 	h.flags(c.view.Self == "", c.view.Self == p.Node, c.isOutsideWindow(), c.expired && c.view.Self == "")
 	for _, n := range c.nodes {
 		host := &c.hosts[n]
-		h.flags(host.off, host.agentDown, host.returns.IsZero(), c.view.Nodes[names[n]].Known)
+		h.flags(host.off, host.agentDown, host.returns.IsZero(), host.exitsBy.IsZero(), c.view.Nodes[names[n]].Known)
 		h.text(string(host.failing), string(c.view.Raft[names[n]]))
 		h.small(int(host.restarts), len(host.staged))
 	}
@@ -90,7 +90,8 @@ func (c *cluster) hashState(h *hasher) {
 	h.text(string(s.Primary.Node))
 	h.small(s.Primary.SyncReplicas, len(s.Quarantined), len(s.Superseded))
 	h.flags(s.Paused != nil, s.Frozen != nil, s.Unmanaged != nil, s.Stale(), s.Rollout.Open(),
-		s.Primary.Lease != nil && s.Primary.Lease.Enforced, s.Switchover != nil, s.Failover != nil, s.ManagesSync)
+		s.Primary.Lease != nil && s.Primary.Lease.Enforced, s.Switchover != nil, s.Failover != nil, s.ManagesSync,
+		s.Suspension != nil)
 	if sw := s.Switchover; sw != nil {
 		h.text(string(sw.To))
 		h.flags(sw.Committed, sw.Back != "", sw.By == operator)

@@ -15,6 +15,9 @@ func (c *cluster) renewLease() {
 		c.granted, c.expired = c.now, false
 	case c.now.Sub(c.granted) >= p.Lease.Length.Std():
 		if c.expired = true; c.primary().writable {
+			if c.excuses&mayFailOver == 0 {
+				c.fail("a lease expires without cause", "on %s", p.Node)
+			}
 			c.fence(c.primary(), p.Epoch)
 		}
 	}

@@ -72,7 +72,8 @@ type cluster struct {
 	rejected string // a version that can no longer start, as its preflight reports
 	excuses  excuse
 	// unpublished reports that the new major version has a change which its reserve cannot receive.
-	unpublished bool
+	unpublished   bool
+	stopAnnounced bool // by any agent, at any time
 
 	began   time.Time // of the trace
 	trace   *entry
@@ -104,6 +105,7 @@ const maxLag = 2
 type host struct {
 	off, agentDown bool
 	returns        time.Time // zero if only a repair brings it back
+	exitsBy        time.Time // zero unless its agent has announced its stop
 	late           bool      // its next report is delayed
 	boots          int
 	restarts       uint64
@@ -226,8 +228,14 @@ func leaseLength(s *model.State) model.Duration {
 	return s.Primary.Lease.Length
 }
 
-// react lets the databases and then the leader respond to a change.
+// react lets the databases, the leader and then the stopping agents respond to a change.
 func (c *cluster) react(outcomes ...model.Outcome) {
+	for c.decide(outcomes); c.exitStoppingAgent(); {
+		c.decide(nil)
+	}
+}
+
+func (c *cluster) decide(outcomes []model.Outcome) {
 	c.elect()
 	c.renewLease()
 	if c.roles {
@@ -348,7 +356,10 @@ func (c *cluster) status(n int) model.NodeStatus {
 	status := model.NodeStatus{
 		ID: names[n], Name: string(names[n]), BootID: strconv.Itoa(h.boots), Format: c.format, Staged: h.staged,
 		Agent: model.Target{Version: "1", RestartGeneration: h.restarts}, Paused: c.state.Unmanaged != nil,
-		Host: c.hostStatus(n),
+		Host: c.hostStatus(n), Stopping: !h.exitsBy.IsZero(), DatabasesStay: !h.exitsBy.IsZero(),
+	}
+	if s := c.state.Suspension; s != nil {
+		status.Suspension = s.Serial
 	}
 	if p := c.state.Primary; p.Node == names[n] && p.Lease != nil && c.now.Sub(c.granted) < p.Lease.Length.Std() {
 		status.Lease = &model.LeaseStatus{Epoch: p.Epoch, Serial: p.Lease.Serial, Length: p.Lease.Length}

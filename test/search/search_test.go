@@ -70,6 +70,7 @@ func scenarios() []scenario {
 		automatic = []string{"postgres", "redis"}
 		all       = []string{"postgres", "redis", "manual", "roles"}
 		defaults  = []string{"default", "witness-default"}
+		stoppable = []string{"default", "witness-default", "postgres", "redis", "unlogged"}
 		witnesses = []string{"witness", "witness-sync"}
 
 		upgrade      = publish("2")
@@ -142,6 +143,12 @@ func scenarios() []scenario {
 		{"default-stall", quick, defaults[:1], then(stalledPair, slices.Concat(outages, declaration, consent))},
 		{"default-hold", quick, defaults, then(commands("pause", "freeze"), crashes)},
 		{"default-major", quick, []string{"major-default"}, then(majorUpgrade, onceReversible(majorEnds))},
+
+		{"stops", quick, []string{"default", "redis"}, then(slices.Concat(agentStops, allAgentsStop))},
+		{"stops-twice", core, stoppable, then(agentStops, agentStops)},
+		{"stops-hold", core, stoppable, then(commands("pause", "freeze"), slices.Concat(agentStops, allAgentsStop))},
+		{"stops-operation", core, stoppable, then(slices.Concat(upgrade, commands("switchover n2", "restart n1")), slices.Concat(agentStops, allAgentsStop))},
+		{"stops-fault", core, stoppable, then(slices.Concat(agentStops, allAgentsStop), slices.Concat(outages, laggingReplicas))},
 
 		{"default-operation-fault", core, defaults, then(slices.Concat(upgrade, commands("switchover n2")), faults)},
 		{"default-operations", large, defaults, then(slices.Concat(operations, bad, turns), slices.Concat(operations, faults))},
