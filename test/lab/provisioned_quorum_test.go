@@ -55,6 +55,14 @@ func TestProvisionedQuorumLoss(t *testing.T) {
 	// The majority revokes a key and rotates secrets, and then reaches only the repository.
 	idle.Store(true) // no command could save rows that the survivor never gets
 	s.operate(t, "ferryman status")
+	harness.Slow.Until(t, "the survivor has every row", func() error {
+		all, err := read(t.Context())
+		has, _ := s.try(survivor, "runuser", "-u", "postgres", "--", "psql", "-Atc", "select count(*) from orders", "shop")
+		if err == nil && strings.TrimSpace(has) != fmt.Sprint(len(all)) {
+			err = fmt.Errorf("it has %s of %d", has, len(all))
+		}
+		return err
+	})
 	s.lab(t, append([]string{"cut", survivor}, lost...)...)
 	s.awaitOutput(t, "api", "clusters orders", survivor+" has had no Raft leader")
 	s.operate(t, "ferryman operators revoke carol --on "+lost[0])
