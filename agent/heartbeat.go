@@ -179,7 +179,8 @@ func (k *heartbeatKeeper) renew(ctx context.Context, s model.State, b *model.Bac
 	case err != nil && r.Path != "" && isMissing(r.Path) && b.HasOwned():
 		return fmt.Errorf("%w; %w", err, errNotMounted)
 	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged) ||
-		k.owesAnswer(t) || k.ownTurn(s).Phase == model.TurnReturning): // only a write shows that the storage is still writable
+		t.TLS != servesManagedTLS(s) || k.owesAnswer(t) || k.ownTurn(s).Phase == model.TurnReturning): // only a write shows that the storage is still writable
+		t.TLS = servesManagedTLS(s)
 		return backupstore.WriteHeartbeat(ctx, store, folder, k.renewed(t, b.Damaged))
 	case t.Cluster == s.Cluster, t.Cluster == "" && err != nil, !b.Writable, !b.HasOwned(), b.Prepare.Error != "":
 		return err
@@ -206,6 +207,19 @@ func readTenure(ctx context.Context, e dbhooks.BackupEngine, r dbhooks.Repositor
 	}
 	defer closeStore()
 	return backupstore.ReadTenure(ctx, store, nativebackup.OwnerFolder(e, r))
+}
+
+// servesManagedTLS returns Tenure.TLS. A second port is only ever set by the desired state.
+func servesManagedTLS(s model.State) bool { return s.TLSPolicy().Managed && s.TLSPolicy().Port == 0 }
+
+// OwnerHadTLS returns Tenure.TLS of r. A damaged record must not prevent a restore, and counts as
+// false.
+func (k *heartbeatKeeper) OwnerHadTLS(ctx context.Context, r dbhooks.Repository) (bool, error) {
+	t, err := readTenure(ctx, k.Engine, r)
+	if err != nil && !errors.Is(err, backupstore.ErrDamaged) {
+		return false, fmt.Errorf("cannot read the heartbeat in repository %s: %w", r.Repository, err)
+	}
+	return t.TLS, nil
 }
 
 // CheckTakeOver fails if another cluster owns r and may be running, unless the desired state names

@@ -219,6 +219,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {
 			return CheckRestore(ctx, n.heartbeat.Engine, n.group.State(), job)
 		},
+		OwnerHadTLS:   func(ctx context.Context, r dbhooks.Repository) (bool, error) { return n.heartbeat.OwnerHadTLS(ctx, r) },
 		Self:          func() model.NodeID { return n.self.ID },
 		ManagerIsBusy: installer.ManagerIsBusy,
 		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },

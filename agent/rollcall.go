@@ -131,7 +131,7 @@ func (k *heartbeatKeeper) owesAnswer(t backupstore.Tenure) bool {
 // renewed returns the heartbeat that follows t. During a roll call it keeps the others' answers.
 func (k *heartbeatKeeper) renewed(t backupstore.Tenure, damaged []string) backupstore.Tenure {
 	now := time.Now().UTC()
-	next := backupstore.Tenure{Cluster: t.Cluster, Heartbeat: now, Damaged: damaged, Renewals: map[string]time.Time{}}
+	next := backupstore.Tenure{Cluster: t.Cluster, Heartbeat: now, Damaged: damaged, TLS: t.TLS, Renewals: map[string]time.Time{}}
 	if isCalled(t) {
 		next.RollCall = t.RollCall
 		maps.Copy(next.Renewals, t.Renewals)

@@ -94,6 +94,9 @@ type BackupResult struct {
 	Invalid bool `json:"invalid,omitempty"`
 	// Partial reports that the failed step has left incomplete data in the running database.
 	Partial bool `json:"partial,omitempty"`
+	// HadTLS reports that the cluster whose backup a bootstrap has restored had
+	// database.tls.managed. It requires FormatDefaultTLS.
+	HadTLS bool `json:"hadTLS,omitempty"`
 	// ReplacedBy is the ID of the standby cluster that took the repository from this cluster when
 	// it was promoted. It requires FormatOperations.
 	ReplacedBy string `json:"replacedBy,omitempty"`

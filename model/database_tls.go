@@ -11,6 +11,16 @@ import (
 // FormatDatabaseCA is the first state format in which Ferryman issues the databases' certificates.
 const FormatDatabaseCA = 5
 
+// FormatDefaultTLS is the first state format in which a new database gets TLS unless its desired
+// state declines that.
+const FormatDefaultTLS = 8
+
+// The transitions that set and clear Accepted.DefaultTLS before the cluster has a database.
+const (
+	TransitionDefaultTLS   TransitionKind = "default-tls"
+	TransitionNoDefaultTLS TransitionKind = "no-default-tls"
+)
+
 // The requests about the database CA. They require FormatDatabaseCA.
 const (
 	RequestAddCA     RequestKind = "add-ca"     // an agent has created the CA that the cluster lacks
@@ -23,6 +33,9 @@ const (
 type TLSPolicy struct {
 	// Managed has Ferryman issue and renew the certificates, and the replicas verify them.
 	Managed bool `json:"managed,omitempty"`
+	// Declined marks a Managed of false as explicit. It is kept from FormatDefaultTLS on, and is
+	// not part of the digest.
+	Declined bool `json:"-"`
 	// Names are further host names and IP addresses that every certificate is valid for.
 	Names []string `json:"names,omitempty"`
 	// Port is a second port for TLS, for an engine whose address would otherwise serve only TLS.
@@ -31,12 +44,52 @@ type TLSPolicy struct {
 	Only bool `json:"only,omitempty"`
 }
 
-// TLSPolicy returns database.tls of the accepted desired state.
+// TLSPolicy returns database.tls as it is in effect. Use it instead of the accepted document's,
+// which lacks the default.
 func (s State) TLSPolicy() TLSPolicy {
 	if s.Accepted == nil {
 		return TLSPolicy{}
 	}
-	return s.Accepted.Document.Database.TLS
+	return s.TLSPolicyWith(s.Accepted.Document)
+}
+
+// TLSPolicyWith returns the TLSPolicy that s would have with the desired state d.
+func (s State) TLSPolicyWith(d Document) TLSPolicy {
+	p := d.Database.TLS
+	p.Managed = p.Managed || s.HasDefaultTLS() && !d.Database.DeclinesTLS()
+	return p
+}
+
+// HasDefaultTLS returns Accepted.DefaultTLS.
+func (s State) HasDefaultTLS() bool { return s.Accepted != nil && s.Accepted.DefaultTLS }
+
+// MayGetDefaultTLS reports whether the cluster has no database yet, and leaves TLS to Ferryman.
+func (s State) MayGetDefaultTLS() bool {
+	return s.Format >= FormatDefaultTLS && !s.Initialised && s.Accepted != nil &&
+		!s.TLSPolicy().Managed && !s.Accepted.Document.Database.DeclinesTLS()
+}
+
+// CreatesWithTLS reports whether a database that is created from d gets managed certificates, if
+// its engine supports them. A restored one gets them unasked only if the original had them.
+func (d Document) CreatesWithTLS() bool {
+	return d.Database.TLS.Managed || !d.Database.DeclinesTLS() && (d.Backups == nil || d.Backups.Bootstrap == nil)
+}
+
+// DeclinesTLS reports whether db does without database.tls.managed, in so many words or by
+// parameters for the operator's own certificates.
+func (db Database) DeclinesTLS() bool {
+	for name := range db.Parameters {
+		if IsTLSParameter(name) {
+			return true
+		}
+	}
+	return db.TLS.Declined
+}
+
+// IsTLSParameter reports whether database.tls.managed sets the parameter, in any engine.
+func IsTLSParameter(name string) bool {
+	return slices.Contains([]string{"ssl", "ssl_cert_file", "ssl_key_file", "tls-port", "tls-replication", "tls-auth-clients",
+		"tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-ca-cert-dir"}, strings.ToLower(name))
 }
 
 // ConfiguresTLS reports whether db has parameters that database.tls.managed would replace.

@@ -3,6 +3,7 @@ package model
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -76,6 +77,12 @@ type Database struct {
 	TLS TLSPolicy `json:"tls,omitzero"`
 	// Pooler requires FormatSafeDefaults.
 	Pooler PoolerPolicy `json:"pooler,omitzero"`
+}
+
+// isMinimal reports whether db says nothing, except perhaps that it declines TLS.
+func (db Database) isMinimal() bool {
+	db.TLS.Declined = false
+	return reflect.ValueOf(db).IsZero()
 }
 
 // RoleSpec is the desired state of the services of one kind. All fields but Count require

@@ -3,11 +3,13 @@ package model
 import "encoding/json"
 
 // Zero is a meaningful value of rollout.bake and of failover.maxLagBytes, so their encodings keep
-// an explicit zero apart from a missing key. They add no key, which older agents would reject.
+// an explicit zero apart from a missing key, as that of database.tls does for an explicit false.
+// They add no key, which older agents would reject.
 
 type (
 	plainPolicy         Policy
 	plainFailoverPolicy FailoverPolicy
+	plainTLSPolicy      TLSPolicy
 )
 
 // MarshalJSON implements json.Marshaler.
@@ -55,5 +57,29 @@ func (f *FailoverPolicy) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	f.MaxLagBytes, f.ZeroLag = *wire.MaxLagBytes, *wire.MaxLagBytes == 0
+	return nil
+}
+
+// MarshalJSON implements json.Marshaler.
+func (p TLSPolicy) MarshalJSON() ([]byte, error) {
+	if !p.Declined {
+		return json.Marshal(plainTLSPolicy(p))
+	}
+	return json.Marshal(struct {
+		Managed bool `json:"managed"`
+		plainTLSPolicy
+	}{p.Managed, plainTLSPolicy(p)})
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (p *TLSPolicy) UnmarshalJSON(data []byte) error {
+	wire := struct {
+		*plainTLSPolicy
+		Managed *bool `json:"managed"`
+	}{plainTLSPolicy: (*plainTLSPolicy)(p)}
+	if err := json.Unmarshal(data, &wire); err != nil || wire.Managed == nil {
+		return err
+	}
+	p.Managed, p.Declined = *wire.Managed, !*wire.Managed
 	return nil
 }

@@ -30,6 +30,9 @@ type Traits struct {
 	StopSignal string `json:"stopSignal,omitempty"`
 	// MajorUpgrades reports that a higher major version needs, and can get, a MajorUpgrade.
 	MajorUpgrades bool `json:"majorUpgrades,omitempty"`
+	// WantsCA reports that the service can use certificates from the database CA, and that its
+	// agent's configuration names no CA of the operator's.
+	WantsCA bool `json:"wantsCA,omitempty"`
 	// Ops are the operations that the engine supports.
 	Ops []Op `json:"ops"`
 }
@@ -123,6 +126,9 @@ type Instance struct {
 	Advice []string `json:"advice,omitempty"`
 	// TLS is nil if the engine does not report it, or has not looked yet.
 	TLS *TLSStatus `json:"tls,omitempty"`
+	// StartedWithTLS says what the address of a running server without data serves, if only a
+	// restart changes that. It is nil for any other server.
+	StartedWithTLS *bool `json:"startedWithTLS,omitempty"`
 	// Upkeep lists the destructive maintenance tasks that the instance needs.
 	Upkeep []Upkeep `json:"upkeep,omitempty"`
 	// Crashed is when the server last began a crash recovery of its own, without having exited.

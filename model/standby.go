@@ -16,10 +16,18 @@ type StandbyPolicy struct {
 	// SourceCA has the certificates, in PEM format, with which the nodes verify the sources. It
 	// requires FormatDatabaseCA.
 	SourceCA string `json:"sourceCA,omitempty"`
+	// AllowUnverified lets a new standby cluster do without SourceCA. It requires FormatDefaultTLS.
+	AllowUnverified bool `json:"allowUnverified,omitempty"`
 	// Demote confirms that a cluster that has a primary is to stop accepting writes.
 	Demote bool `json:"demote,omitempty"`
 	// Promote ends the standby. It has no effect once the cluster has a primary.
 	Promote *StandbyPromotion `json:"promote,omitempty"`
+}
+
+// LacksSourceCA reports whether p has sources, and says nothing about their verification. p may be
+// nil.
+func (p *StandbyPolicy) LacksSourceCA() bool {
+	return p != nil && len(p.Sources) > 0 && p.SourceCA == "" && !p.AllowUnverified
 }
 
 // StandbyPromotion is the condition for promoting a standby cluster. Either At or AcceptDataLoss
@@ -58,6 +66,9 @@ type StandbyState struct {
 	FirstStep uint64 `json:"firstStep"`
 	// Forced is zero unless the desired state has a promotion with AcceptDataLoss.
 	Forced ForcedPromotion `json:"forced,omitzero"`
+	// Verifies reports that no desired state may have sources without a word about their
+	// verification. It requires FormatDefaultTLS.
+	Verifies bool `json:"verifies,omitempty"`
 }
 
 // RuleStandby is the planner's rule for a standby cluster.

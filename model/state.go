@@ -3,7 +3,6 @@ package model
 import (
 	"cmp"
 	"encoding/json"
-	"reflect"
 	"sort"
 	"strings"
 	"time"
@@ -138,7 +137,7 @@ type State struct {
 	Pass      *HostPass  `json:"pass,omitempty"`
 	HostsHalt *HostsHalt `json:"hostsHalt,omitempty"`
 	Shutdown  *Shutdown  `json:"shutdown,omitempty"`
-	// DatabaseCA is nil until database.tls.managed has been set. It requires FormatDatabaseCA.
+	// DatabaseCA is nil until database.tls.managed is in effect. It requires FormatDatabaseCA.
 	DatabaseCA *DatabaseCA `json:"databaseCA,omitempty"`
 	// PoolerPause is set around a planned interruption of the primary.
 	PoolerPause *PoolerPause `json:"poolerPause,omitempty"`
@@ -189,6 +188,19 @@ func (s State) Member(nameOrID string) (Member, bool) {
 		}
 	}
 	return found, found.ID != ""
+}
+
+// DatabaseEngine returns the engine that the desired state names, or else that of the members.
+func (s State) DatabaseEngine() (name string) {
+	if s.Accepted != nil && s.Accepted.Document.Database.Engine != "" {
+		return s.Accepted.Document.Database.Engine
+	}
+	for _, m := range s.Members {
+		for _, svc := range m.Services {
+			name = max(name, svc.Engine) // the same on every agent, whatever the map's order
+		}
+	}
+	return name
 }
 
 // MissingNodes returns how many database nodes have yet to join.
@@ -259,7 +271,7 @@ func (s State) FailoverMode() FailoverMode {
 	switch {
 	case a == nil:
 		return FailoverManual
-	case a.Implicit && a.Document.Nodes > 1 && reflect.ValueOf(a.Document.Database).IsZero():
+	case a.Implicit && a.Document.Nodes > 1 && a.Document.Database.isMinimal():
 		return FailoverAutomatic
 	case a.Document.Database.Failover.Mode != FailoverWhenPossible:
 		return a.Document.WithDefaults().Database.Failover.Mode
@@ -315,6 +327,10 @@ type Accepted struct {
 	// Changed is the result of Document.ChangedKeys. It is nil for a cluster's first desired state,
 	// and before FormatSafeDefaults.
 	Changed []string `json:"changed,omitempty"`
+	// DefaultTLS reports that the database was created with database.tls.managed although its
+	// desired state was silent. It passes to each next desired state until one declines TLS, and
+	// requires FormatDefaultTLS. See State.TLSPolicy.
+	DefaultTLS bool `json:"defaultTLS,omitempty"`
 }
 
 // Refusal records a rejected desired state.

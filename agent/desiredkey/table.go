@@ -45,7 +45,10 @@ var table = []Key{
 
 	{Path: "database.tls", Format: model.FormatDatabaseCA},
 	{Path: "database.tls.managed", Effect: TLS, Off: offFalse,
-		Omitted:     func(c Change) bool { return c.Old.Database.TLS.Managed && !c.Next.Database.TLS.Managed },
+		Omitted: func(c Change) bool { // the default gives way to parameters only before there are clients
+			relies := c.Old.Database.TLS.Managed || c.State.HasDefaultTLS() && c.State.Initialised
+			return relies && !c.State.TLSPolicyWith(c.Next).Managed
+		},
 		Unsupported: requires(func(e Engine) bool { return e.ManagedTLS })},
 	{Path: "database.tls.names", Effect: TLS},
 	{Path: "database.tls.port", Effect: TLS, Unsupported: requires(func(e Engine) bool { return e.TLSOnly })},
@@ -191,6 +194,7 @@ var table = []Key{
 		Unsupported: unless(func(e Engine) bool { return e.StandbyCluster }, "this key requires a database.engine that supports standby clusters")},
 	{Path: "standby.sources", Effect: Sources},
 	{Path: "standby.sourceCA", Effect: Sources, Format: model.FormatDatabaseCA},
+	{Path: "standby.allowUnverified", Effect: Policy, Format: model.FormatDefaultTLS},
 	{Path: "standby.demote", Effect: Standby},
 	{Path: "standby.promote", Effect: Standby},
 

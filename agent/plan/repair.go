@@ -23,6 +23,10 @@ func repairServices(c *facts.Cluster, p *proposal) {
 	if restoreHoldsServices(c) {
 		return
 	}
+	if kind := defaultTLSChange(c); kind != "" { // a start or a new database depends on it
+		p.transition(model.Transition{Kind: kind})
+		return
+	}
 	for _, n := range c.Nodes {
 		// A node outside the Raft group cannot read a step.
 		if n.Suffrage == "" || !n.View.Reachable || !n.View.Known || !shouldRun(c, n) {
@@ -97,6 +101,8 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 		}
 	}
 	switch {
+	case (next.Done || needsPrimary(next.Op)) && needsRestartForTLS(c, n, svc):
+		p.attempt(c, onService(c, model.OpStop, n.ID(), svc.Slot, svc.Selected), 0)
 	case next.Done && c.State.Standby != nil:
 		followSource(c, p, n, svc)
 	case next.Done && svc.Traits.Primaries == 1 && c.State.Primary.Epoch == 0:

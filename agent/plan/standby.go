@@ -236,6 +236,10 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Servi
 	case in.Writable && in.Epoch == epoch: // runStandby fences it
 		return
 	case !in.Initialised || needsNewCopy(c, n, in):
+		if w := whyNotSeeded(c, n, svc); w != nil {
+			p.add(w)
+			return
+		}
 		st.Op, st.Args.Force = model.OpClone, in.Initialised
 		if st.Args.Force && in.PreservedCopies() >= disruption.MaxClones {
 			p.add(wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+

@@ -296,6 +296,9 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 			err = w.r.deps.CheckRestore(ctx, &job)
 		}
 		if err == nil {
+			out.HadTLS, err = w.inheritsTLS(ctx, s, job)
+		}
+		if err == nil {
 			err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
 		}
 	case model.OpRestoreActivate:
@@ -327,6 +330,16 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 	mu.Lock()
 	defer mu.Unlock()
 	return model.Result{Backup: out, SetAside: setAside, Notes: notes}, err
+}
+
+// inheritsTLS returns BackupResult.HadTLS, if the cluster has a use for it.
+func (w *watcher) inheritsTLS(ctx context.Context, s model.Step, job dbhooks.BackupJob) (bool, error) {
+	state := w.r.replicatedState()
+	if !s.Args.Backup.Bootstrap || w.r.deps.OwnerHadTLS == nil || !w.svc.Engine.Traits().WantsCA ||
+		!state.MayGetDefaultTLS() && !state.HasDefaultTLS() {
+		return false, nil
+	}
+	return w.r.deps.OwnerHadTLS(ctx, job.Repository)
 }
 
 // checkTakeOver fails if s would take the repository from a running cluster. A promoted standby

@@ -124,6 +124,8 @@ type Deps struct {
 	// CheckRestore, if set, completes a restore's job from the record of the repository's owner, or
 	// returns why the restore could give another cluster's data.
 	CheckRestore func(context.Context, *dbhooks.BackupJob) error
+	// OwnerHadTLS, if set, reports whether the owner of a repository has had managed certificates.
+	OwnerHadTLS func(context.Context, dbhooks.Repository) (bool, error)
 	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
 	// address. That member calls ServeBackup.
 	DialBackup func(ctx context.Context, s model.Step, address string) (io.ReadWriteCloser, error)

@@ -209,13 +209,15 @@ func Digest(d model.Document) string {
 	if d.Database.DeclinesSlotProtection() { // which older agents drop too
 		d.Database.ProtectLogicalSlots = nil
 	}
+	d.Database.TLS.Declined = false // likewise
 	return sum(canonical(d))
 }
 
 // IsAccepted reports whether d is the accepted desired state, also in what its digest omits.
 func IsAccepted(d model.Document, a model.Accepted) bool {
 	return Digest(d) == a.Digest && d.Rollout.ZeroBake == a.Document.Rollout.ZeroBake &&
-		d.Database.DeclinesSlotProtection() == a.Document.Database.DeclinesSlotProtection()
+		d.Database.DeclinesSlotProtection() == a.Document.Database.DeclinesSlotProtection() &&
+		(!d.Database.TLS.Declined || !a.DefaultTLS)
 }
 
 func canonical(d model.Document) []byte {

@@ -120,6 +120,7 @@ func (d *decoder) document(root *yaml.Node) (doc model.Document) {
 		failover := &doc.Database.Failover
 		failover.ZeroLag = failover.MaxLagBytes == 0 && d.Lines["database.failover.maxLagBytes"] > 0
 		doc.Rollout.ZeroBake = doc.Rollout.Bake == 0 && d.Lines["rollout.bake"] > 0
+		doc.Database.TLS.Declined = slices.Contains(doc.Off, "database.tls.managed")
 		return doc
 	}
 	if len(root.Content) > 2 {

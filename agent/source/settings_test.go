@@ -77,3 +77,23 @@ func TestDigestOfDeclinedSlotProtectionIsUnchanged(t *testing.T) {
 		t.Errorf("got %s, %v for %+v; want %s", got, err, doc.Database, want)
 	}
 }
+
+// Clusters of earlier releases have accepted, and signed, desired states with this key.
+func TestDecliningTLSChangesNothingElse(t *testing.T) {
+	t.Parallel()
+	declining, err := source.Parse([]byte("{nodes: 3, database: {tls: {managed: false}}}"), "")
+	silent := model.Document{Nodes: 3}
+	if err != nil || source.Digest(declining) != source.Digest(silent) {
+		t.Errorf("the digest differs: %v", err)
+	}
+	var stored model.Document
+	if raw, _ := json.Marshal(declining); json.Unmarshal(raw, &stored) != nil || !stored.Database.DeclinesTLS() {
+		t.Errorf("the refusal is lost in %s", raw)
+	}
+	if s := (model.State{Accepted: &model.Accepted{Document: stored, Implicit: true}}); s.FailoverMode() != model.FailoverAutomatic {
+		t.Error("the minimal desired state has lost automatic failover")
+	}
+	if source.IsAccepted(declining, model.Accepted{Document: silent, Digest: source.Digest(silent), DefaultTLS: true}) {
+		t.Error("the refusal counts as in effect")
+	}
+}

@@ -181,10 +181,6 @@ func (c *checker) database(d model.Document) {
 // certificateName matches a host name, which may begin with a wildcard.
 var certificateName = regexp.MustCompile(`^(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*$`)
 
-// tlsParameters are those that database.tls.managed sets, in any engine.
-var tlsParameters = []string{"ssl", "ssl_cert_file", "ssl_key_file",
-	"tls-port", "tls-replication", "tls-auth-clients", "tls-cert-file", "tls-key-file", "tls-ca-cert-file", "tls-ca-cert-dir"}
-
 func (c *checker) tls(db model.Database) {
 	const maxNames = 100
 	c.refuse(len(db.TLS.Names) > 0 && !db.TLS.Managed, "database.tls.names", "this key requires database.tls.managed")
@@ -197,7 +193,7 @@ func (c *checker) tls(db model.Database) {
 			"%q is neither a host name nor an IP address", short(name))
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Parameters)) {
-		c.refuse(db.TLS.Managed && slices.Contains(tlsParameters, strings.ToLower(name)),
+		c.refuse(db.TLS.Managed && model.IsTLSParameter(name),
 			"database.parameters["+short(name)+"]", "database.tls.managed sets this parameter; remove one of the two")
 	}
 }
@@ -345,6 +341,7 @@ func (c *checker) standby(d model.Document) {
 	}
 	c.refuse(s.SourceCA != "" && !isCertificates(s.SourceCA), "standby.sourceCA", "the value must consist of "+
 		"certificates in PEM format, with their line breaks; in YAML, indent them under `sourceCA: |`")
+	c.refuse(s.SourceCA != "" && s.AllowUnverified, "standby", "this block has both sourceCA and allowUnverified; keep only one")
 	p := s.Promote
 	if p == nil {
 		return

@@ -20,11 +20,13 @@ func acceptDocument(tx *txn.Tx, n model.Accepted) error {
 	if tx.State.Format < model.FormatSafeDefaults && n.Document.Database.DeclinesSlotProtection() {
 		n.Document.Database.ProtectLogicalSlots = nil // as in the state of an older agent
 	}
+	if tx.State.Format < model.FormatDefaultTLS {
+		n.Document.Database.TLS.Declined = false // likewise
+	}
 	old, d := tx.State.Accepted, n.Document
 	switch {
 	case ChangesBeyondDigest(tx.State, n):
-		changeBeyondDigest(tx, n)
-		return nil
+		return changeBeyondDigest(tx, n)
 	case old != nil && old.Digest == n.Digest:
 		return updateSignatures(tx, *old, n)
 	case d.Cluster != "" && d.Cluster != model.ClusterName(tx.State.Cluster) && d.Cluster != tx.State.Cluster:
@@ -45,6 +47,7 @@ func acceptDocument(tx *txn.Tx, n model.Accepted) error {
 		tx.State.DurabilityUnset = d.Database.Durability == "" &&
 			(tx.State.DurabilityUnset || withoutUndeployed(tx.State, d).Database.Durability != "")
 	}
+	n.DefaultTLS = tx.State.HasDefaultTLS() && !d.Database.DeclinesTLS()
 	acceptPooler(tx, d.Database.Pooler)
 	tx.State.Accepted, tx.State.Refused = &n, nil
 	if err := cmp.Or(acceptStandby(tx, old), backups.Accept(tx, old), acceptHosts(tx, old)); err != nil {
@@ -229,9 +232,14 @@ func checkSupported(tx *txn.Tx, d model.Document) error {
 }
 
 // ChangesBeyondDigest reports whether next is the accepted desired state with `bake: 0s` or
-// `protectLogicalSlots: false` added or removed.
+// `protectLogicalSlots: false` added or removed, or if it declines the default of TLS.
 func ChangesBeyondDigest(s model.State, next model.Accepted) bool {
-	return s.Accepted != nil && s.Accepted.Digest == next.Digest && (changesBake(s, next) || changesSlotProtection(s, next))
+	return s.Accepted != nil && s.Accepted.Digest == next.Digest &&
+		(changesBake(s, next) || changesSlotProtection(s, next) || declinesDefaultTLS(s, next))
+}
+
+func declinesDefaultTLS(s model.State, next model.Accepted) bool {
+	return s.HasDefaultTLS() && next.Document.Database.TLS.Declined
 }
 
 func changesBake(s model.State, next model.Accepted) bool {
@@ -243,9 +251,17 @@ func changesSlotProtection(s model.State, next model.Accepted) bool {
 		s.Accepted.Document.Database.DeclinesSlotProtection() != next.Document.Database.DeclinesSlotProtection()
 }
 
-func changeBeyondDigest(tx *txn.Tx, next model.Accepted) {
+func changeBeyondDigest(tx *txn.Tx, next model.Accepted) error {
 	bake, slots := changesBake(tx.State, next), changesSlotProtection(tx.State, next)
 	accepted := *tx.State.Accepted
+	if declinesDefaultTLS(tx.State, next) {
+		if err := checkTLSChange(tx.State, next.Document); err != nil {
+			return err
+		}
+		accepted.Document.Database.TLS.Declined, accepted.DefaultTLS = true, false
+		tx.Event("document", model.EventDesiredAccepted, "", 0, false, "database.tls.managed for generation %d is now false",
+			accepted.Document.Generation)
+	}
 	accepted.Document.Rollout, accepted.Envelope = next.Document.Rollout, next.Envelope
 	accepted.Document.Database.ProtectLogicalSlots = next.Document.Database.ProtectLogicalSlots
 	tx.State.Accepted, tx.State.Refused = &accepted, nil
@@ -258,4 +274,5 @@ func changeBeyondDigest(tx *txn.Tx, next model.Accepted) {
 		tx.Event("document", model.EventDesiredAccepted, "", 0, false, "database.protectLogicalSlots for generation %d is now %t",
 			accepted.Document.Generation, tx.State.ProtectsLogicalSlots())
 	}
+	return nil
 }

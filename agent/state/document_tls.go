@@ -10,14 +10,30 @@ import (
 	"ferryman/model"
 )
 
+// changeDefaultTLS gives a cluster without a database the default, or takes it back.
+func changeDefaultTLS(tx *txn.Tx, on bool) error {
+	switch {
+	case on && !tx.State.MayGetDefaultTLS(), !on && (!tx.State.HasDefaultTLS() || tx.State.Initialised):
+		return txn.Refuse("the default of database.tls.managed can change only before the cluster has a database")
+	case on:
+		tx.SetDefaultTLS(true, "the database is new; set the key to false to decline")
+	default:
+		tx.SetDefaultTLS(false, "a node has a database that this cluster did not create")
+	}
+	return nil
+}
+
 // checkTLSChange refuses a change that would lock the clients and replicas out of running servers.
 func checkTLSChange(s model.State, d model.Document) error {
 	if s.Accepted == nil || !s.Initialised || s.Shutdown != nil && s.Shutdown.Phase == model.ShutdownStopped && s.Unmanaged == nil {
 		return nil
 	}
 	engine := builtin.Resolve(cmp.Or(d.Database.Engine, s.Accepted.Document.Database.Engine))
+	if s.HasDefaultTLS() { // no desired state may have named it
+		engine = builtin.Resolve(s.DatabaseEngine())
+	}
 	atOwnAddress := func(p model.TLSPolicy) bool { return p.Managed && p.Port == 0 }
-	switch old, next := s.TLSPolicy(), d.Database.TLS; {
+	switch old, next := s.TLSPolicy(), s.TLSPolicyWith(d); {
 	case !engine.TLSOnly && next.Managed && s.Accepted.Document.Database.ConfiguresTLS():
 		return checkCAKeys(s)
 	case !engine.TLSOnly:

@@ -180,7 +180,7 @@ func shape(of reflect.Type) (string, reflect.Type) {
 		kind, inner := shape(of.Elem())
 		return "map to " + kind, inner
 	}
-	if of == reflect.TypeFor[model.Policy]() || of == reflect.TypeFor[model.FailoverPolicy]() {
+	if of == reflect.TypeFor[model.Policy]() || of == reflect.TypeFor[model.FailoverPolicy]() || of == reflect.TypeFor[model.TLSPolicy]() {
 		return "object", of // their encoders only keep explicit zeros
 	}
 	if slices.ContainsFunc([]reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[encoding.TextMarshaler]()}, of.Implements) {

@@ -157,6 +157,9 @@ func dispatchRequest(tx *txn.Tx, r model.Request) error {
 		case m.Witness || m.Want != model.WantActive:
 			return txn.Refuse("%s is not an active database node", m.Name)
 		}
+		if !tx.State.Initialised {
+			tx.SetDefaultTLS(false, "an adopted database keeps its settings")
+		}
 		tx.State.Initialised, tx.State.Founder = true, m.ID
 		tx.Event("database", model.EventDatabaseAdopted, m.ID, 0, false,
 			"the existing database on %s was adopted", m.Name)

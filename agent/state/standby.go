@@ -25,6 +25,9 @@ func acceptStandby(tx *txn.Tx, old *model.Accepted) error {
 			"standby.promote, and remove the block once the cluster has a primary")
 	case policy == nil:
 		tx.State.Standby = nil
+	case tx.State.Standby != nil && tx.State.Standby.Verifies && policy.LacksSourceCA() && policy.Promote == nil:
+		return txn.Refuse("standby.sources would not be verified; set standby.sourceCA to the CA of their " +
+			"certificates, or confirm with standby.allowUnverified: true")
 	case tx.State.Standby != nil:
 		tx.State.Standby.FirstStep = tx.State.LastStep + 1
 	case !tx.State.Initialised && !tx.State.Restore.Open() && initialising == nil:
@@ -84,6 +87,8 @@ func advanceStandby(tx *txn.Tx, t model.Transition) error {
 		return txn.Refuse("the standby cluster already has a database")
 	}
 	tx.State.Initialised, tx.State.Founder = true, t.Node
+	// An adopted server, or an agent with a CA of its own, has needed no standby.sourceCA.
+	tx.State.Standby.Verifies = tx.State.Format >= model.FormatDefaultTLS && !tx.State.StandbyPolicy().LacksSourceCA()
 	tx.RecordFirstVersion(t.Goal)
 	tx.Event("standby", model.EventStandbyStarted, t.Node, 0, false,
 		"%s has cloned the source cluster's database and is replicating from that cluster", tx.Name(t.Node))

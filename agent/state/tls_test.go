@@ -3,6 +3,7 @@ package state_test
 import (
 	"testing"
 
+	"ferryman/agent/state"
 	"ferryman/model"
 )
 
@@ -94,5 +95,91 @@ func TestOwnCertificatesStayUntilEveryHostHasTheKey(t *testing.T) {
 		{"all hosts have it", cluster(""), managed, ""},
 		{"one lacks it", cluster("n1"), managed, "n1 would be left without a certificate"},
 		{"there is no CA", withoutCA, managed, "--create"},
+	})
+}
+
+func TestDefaultTLS(t *testing.T) {
+	t.Parallel()
+	doc := func(generation uint64, db model.Database) model.Document {
+		return model.Document{Generation: generation, Nodes: 3, Database: db}
+	}
+	declined := model.Database{TLS: model.TLSPolicy{Declined: true}}
+	own := model.Database{Parameters: map[string]string{"ssl_cert_file": "own.crt"}}
+	cluster := func(engine string, format uint32, db model.Database) model.State {
+		s := bootstrapped(t)
+		s.Format = format
+		for id, m := range s.Members {
+			m.Services = []model.Service{{Engine: engine, Address: m.Name + ":1"}}
+			s.Members[id] = m
+		}
+		return apply(t, s, accept(doc(1, db)))
+	}
+	secure := transitions(change{Kind: model.TransitionDefaultTLS})
+	secured := func(engine string, initialised bool) model.State {
+		s := apply(t, cluster(engine, model.FormatDefaultTLS, model.Database{}), secure)
+		s.Initialised = initialised
+		return s
+	}
+	existing := cluster("redis", model.FormatDefaultTLS, model.Database{})
+	existing.Initialised = true
+	sameDigest := accept(doc(1, declined))
+	sameDigest.Accept.Digest = secured("redis", true).Accepted.Digest
+	const tooLate, running = "only before the cluster has a database", "only while the cluster is stopped"
+	try(t, []row{
+		{"an older format", cluster("redis", model.FormatDefaultTLS-1, model.Database{}), secure, tooLate},
+		{"an existing database", existing, secure, tooLate},
+		{"declined", cluster("redis", model.FormatDefaultTLS, declined), secure, tooLate},
+		{"own certificates", cluster("postgresql", model.FormatDefaultTLS, own), secure, tooLate},
+		{"taken back too late", secured("redis", true), transitions(change{Kind: model.TransitionNoDefaultTLS}), tooLate},
+		{"declined while Redis runs", secured("redis", true), accept(doc(2, declined)), running},
+		{"likewise in the same generation", secured("redis", true), sameDigest, running},
+	})
+	explicit := accept(doc(2, model.Database{Engine: "redis", TLS: model.TLSPolicy{Managed: true}}))
+	for name, test := range map[string]struct {
+		s    model.State
+		c    command
+		want bool
+	}{
+		"a silent desired state":          {secured("redis", true), accept(doc(2, model.Database{})), true},
+		"silent after an explicit one":    {apply(t, secured("redis", true), explicit), accept(doc(3, model.Database{Engine: "redis"})), true},
+		"declined":                        {secured("postgresql", true), accept(doc(2, declined)), false},
+		"declined in the same generation": {secured("redis", false), sameDigest, false},
+		"silent after a refusal":          {apply(t, secured("postgresql", true), accept(doc(2, declined))), accept(doc(3, model.Database{})), false},
+		"adopted":                         {secured("redis", false), ask(model.RequestAdopt, func(r *model.Request) { r.Node = "n1" }), false},
+	} {
+		if err := state.CheckOmissions(test.s, doc(9, model.Database{})); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		if got := apply(t, test.s, test.c).TLSPolicy().Managed; got != test.want {
+			t.Errorf("%s: managed is %t, want %t", name, got, test.want)
+		}
+	}
+	if state.CheckOmissions(secured("postgresql", true), doc(2, own)) == nil {
+		t.Error("a parameter alone has ended the renewal of the certificates")
+	}
+	if cluster("redis", model.FormatDefaultTLS-1, declined).Accepted.Document.Database.TLS.Declined {
+		t.Error("the state differs from that of an older agent")
+	}
+}
+
+func TestStandbyKeepsVerifyingItsSources(t *testing.T) {
+	t.Parallel()
+	with := func(generation uint64, p model.StandbyPolicy) command {
+		p.Sources = []string{"east:5432"}
+		return accept(model.Document{Generation: generation, Nodes: 3, Standby: &p})
+	}
+	seeded := func(format uint32, ca string) model.State {
+		s := bootstrapped(t)
+		s.Format = format
+		s = apply(t, s, with(1, model.StandbyPolicy{SourceCA: ca}))
+		return apply(t, s, transitions(change{Kind: model.TransitionStandbySeeded, Node: "n1"}))
+	}
+	verifying, silent := seeded(model.FormatDefaultTLS, "ca"), with(2, model.StandbyPolicy{})
+	try(t, []row{
+		{"the CA is omitted", verifying, silent, "would not be verified"},
+		{"with consent", verifying, with(2, model.StandbyPolicy{AllowUnverified: true}), ""},
+		{"in a promotion", verifying, with(2, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}}), ""},
+		{"an older standby cluster", seeded(model.FormatDefaultTLS-1, "ca"), silent, ""},
+		{"an adopted one", seeded(model.FormatDefaultTLS, ""), silent, ""},
 	})
 }

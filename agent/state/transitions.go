@@ -105,6 +105,8 @@ func applyTransition(tx *txn.Tx, t model.Transition) error {
 		return demoteCluster(tx)
 	case model.TransitionStandbySeeded, model.TransitionPromoteCluster, model.TransitionExpirePromotion:
 		return advanceStandby(tx, t)
+	case model.TransitionDefaultTLS, model.TransitionNoDefaultTLS:
+		return changeDefaultTLS(tx, t.Kind == model.TransitionDefaultTLS)
 	case model.TransitionKeys:
 		return advanceKeyRenewal(tx)
 	case model.TransitionRaiseFormat:

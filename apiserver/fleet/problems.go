@@ -35,7 +35,7 @@ var operatorWaits = map[string]string{
 	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
 	"primary-isolated": "ferryman failover", "two-voters": "", "unprotected-writes": "", "unsaved": "",
 	"hosts-halted": "ferryman hosts continue", "hosts-not-enabled": "", "shutdown-refused": "",
-	"provisioner": "", "host-limit": "", "incompatible-host": "ferryman rollout abort",
+	"unverified-source": "", "provisioner": "", "host-limit": "", "incompatible-host": "ferryman rollout abort",
 	"host-kept": "ferryman hosts release", "turn-consent": "ferryman hosts status", "turn-overdue": "ferryman hosts status",
 }
 

@@ -28,7 +28,8 @@ database:
   #access: ["local all all peer", "host all all 10.0.0.0/8 scram-sha-256"]
   # PostgreSQL and Redis: the servers' certificates.
   tls:
-    # Has Ferryman issue and renew the certificates, and the replicas verify them.
+    # Has Ferryman issue and renew the certificates, and the replicas verify them. If unset, it is
+    # true for a database that Ferryman has created since 0.8.0, and otherwise false.
     managed: false
     # Further host names and IP addresses for every certificate, such as a virtual IP.
     #names: [db.example.com, 10.0.0.100]
@@ -341,6 +342,8 @@ backups:
   #sources: ["db1.east.example.com:5432", "db2.east.example.com:5432"]
   # CA certificates in PEM format. If set, the nodes require verify-full toward the sources.
   #sourceCA: ""
+  # Lets a new standby cluster clone and stream without sourceCA, unverified or in plaintext.
+  #allowUnverified: true
   # Confirms that a cluster that has a primary is to stop accepting writes.
   #demote: true
   # Makes the cluster writable and the owner of the backup repository. Set either at or

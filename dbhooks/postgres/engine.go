@@ -12,6 +12,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/backup"
 	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/major"
 	"ferryman/dbhooks/postgres/internal/monitor"
@@ -111,7 +112,7 @@ var ops = []model.Op{
 // Traits describes a database with one primary, which is fenced by shutting it down.
 func (e *Engine) Traits() model.Traits {
 	return model.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", MajorUpgrades: true,
-		Ops: slices.Clone(ops)}
+		WantsCA: e.cfg.Extra[conf.OptionTLSCA] == "", Ops: slices.Clone(ops)}
 }
 
 // Do runs one operation.

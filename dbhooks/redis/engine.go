@@ -107,7 +107,9 @@ var ops = []model.Op{
 
 // Traits implements dbhooks.Engine.
 func (e *Engine) Traits() model.Traits {
-	return model.Traits{Primaries: 1, Ops: slices.Clone(ops)}
+	// Without a password, the hosts cannot pass the CA's key on.
+	wantsCA := e.cfg.Extra[conf.OptionTLSCA] == "" && e.cfg.Password != ""
+	return model.Traits{Primaries: 1, WantsCA: wantsCA, Ops: slices.Clone(ops)}
 }
 
 // Command writes the configuration and runs bin/redis-server (or bin/valkey-server) of the release,

@@ -58,6 +58,9 @@ func parseLog(text string) (message string, damaged bool) {
 	for i, line := range slices.Backward(lines) {
 		if strings.Contains(line, "FATAL CONFIG FILE ERROR") && pid == "" {
 			if m := configError.FindStringSubmatch(strings.Join(lines[i:], "\n")); m != nil {
+				if strings.Contains(m[0], ">>> 'tls-") && strings.HasPrefix(m[1], "Bad directive") {
+					return "the server does not know a TLS setting; install a build with TLS, or set database.tls.managed to false", false
+				}
 				return "invalid configuration: " + m[1], false
 			}
 		}

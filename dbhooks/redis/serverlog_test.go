@@ -64,6 +64,7 @@ func TestFailedStartIsDiagnosed(t *testing.T) {
 				{"none", "", "--unixsocket /proc/nowhere/s", "ocket", false},
 				{"appendonlydir/*.rdb", "not an AOF", "--appendonly yes", "Bad file format", true},
 				{"none", "", "--maxmemory-policy some", "invalid configuration", false},
+				{"none", "", "--tls-unknown 1", "install a build with TLS", false},
 				{"appendonlydir/*.manifest", "junk\n", "--appendonly yes", "manifest", true},
 			} {
 				replica.overwrite(tt.file, tt.content)

@@ -55,7 +55,9 @@ type Cluster struct {
 	Address  string // of the api-server
 	Server   *exec.Cmd
 	Done     chan error
-	owner    *filelock.File // locked while the demo runs
+	// DefaultTLS keeps Publish from declining TLS, which the Writer does not speak.
+	DefaultTLS bool
+	owner      *filelock.File // locked while the demo runs
 
 	// preparing serializes prepareHost, which derives a host's addresses from the earlier hosts.
 	preparing sync.Mutex
@@ -380,6 +382,7 @@ func (s *Cluster) FirstDocument() (model.Document, error) {
 // Publish increments the generation of d and makes it the desired state.
 func (s *Cluster) Publish(d *model.Document) error {
 	d.Generation++
+	d.Database.TLS.Declined = !s.DefaultTLS && !d.Database.TLS.Managed && s.Engine.Name() != DemoEngine{}.Name()
 	raw, err := json.MarshalIndent(d, "", "  ")
 	if err != nil {
 		return err

@@ -122,6 +122,8 @@ type Tenure struct {
 	Heartbeat time.Time `json:"time"`
 	// Damaged are the IDs of the backups that the owner has found damaged.
 	Damaged []string `json:"damaged,omitempty"`
+	// TLS reports that the owner's servers have managed certificates at their own addresses.
+	TLS bool `json:"tls,omitempty"`
 	// RollCall is when a node without a quorum last asked all others to renew the heartbeat.
 	RollCall time.Time `json:"rollCall,omitzero"`
 	// Renewals has the time of this heartbeat by its node's name and, during a roll call, the

@@ -232,6 +232,8 @@ var table = []stage{
 			"FullDiskCausesFailover RedisDataLossStaysWithinBounds RecorderDetectsSplitBrain RedisParameterChanges " +
 			"RedisManualFailover RedisSwitchoverRefusedIfReplicaLacksACLUser RedisBootstrapWithSmallerMaxmemory " +
 			"RedisRollbackAcrossFormats RedisDryRunsReportBlockers RedisFailsOverAfterAPlannedStart"},
+	{name: "TLS by default", covers: "tls|dbca|secrets|standby|heartbeat", suite: e2ePostgresNetwork, split: true,
+		tests: "DefaultTLSOf.*", needs: "postgresql redis"},
 	{name: "DNS updates", covers: "dns|nameserver", tests: "RealNameServers", needs: "apt=knot apt=bind9",
 		packages: "./agent/internal/notify", setup: "root", wrappers: asNobody, typicalLoad: 0.25},
 	{name: "DNS names", covers: "dns|haproxy", suite: e2ePostgresNetwork, split: true,

@@ -120,6 +120,7 @@ func (c *localCluster) awaitTableRows(t *testing.T, want string) model.Report {
 
 func (c *localCluster) setStandby(t *testing.T, policy model.StandbyPolicy) {
 	t.Helper()
+	policy.AllowUnverified = policy.SourceCA == "" && !c.Cluster.DefaultTLS
 	c.Doc.Standby = &policy
 	c.publish(t)
 }

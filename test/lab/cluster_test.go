@@ -33,7 +33,7 @@ var serverFiles = map[string]string{
 cluster: orders
 generation: 1
 nodes: %d
-database: {engine: redis, failover: {mode: automatic}}
+database: {engine: redis, tls: {managed: false}, failover: {mode: automatic}}
 `, len(labHosts)),
 	"/etc/systemd/system/api-server.service": `
 [Service]

@@ -22,7 +22,7 @@ clusters: {dir: /srv/clusters, tokens_dir: /etc/ferryman/tokens}
 viewer: {token_file: /etc/ferryman/viewer-token}
 `,
 	"/srv/clusters/orders.yaml": "cluster: orders\ngeneration: 1\nnodes: 3\n" +
-		"database: {engine: redis, failover: {mode: automatic}}\n",
+		"database: {engine: redis, tls: {managed: false}, failover: {mode: automatic}}\n",
 	"/srv/clusters/carts.yaml":          "generation: 1\nnodes: 1\n",
 	"/etc/ferryman/tokens/orders.token": "orders-secret",
 	"/etc/ferryman/tokens/carts.token":  "carts-secret",

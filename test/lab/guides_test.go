@@ -218,3 +218,6 @@ func TestNDBGuide(t *testing.T) {
 		s.load.verify(t)
 	}
 }
+
+// withoutTLS declines TLS in a guide's block that sets up a host by hand.
+var withoutTLS = strings.NewReplacer(" failover: {", " tls: {managed: false}, failover: {").Replace

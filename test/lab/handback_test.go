@@ -254,7 +254,7 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	cache.instance = "cache"
 	guide = guideBlocks(t, "start/instances.md", "Add a cluster")
 	// Declaring a release makes the instance's installer run and hold the packages.
-	s.onAll(t, inSrv+strings.Replace(guide[0], "{mode: automatic}}", "{mode: automatic}, version: 7.0.15-u10, parameters: {maxmemory: 77mb}}\n"+
+	s.onAll(t, inSrv+strings.Replace(withoutTLS(guide[0]), "{mode: automatic}}", "{mode: automatic}, version: 7.0.15-u10, parameters: {maxmemory: 77mb}}\n"+
 		"releases: {redis/7.0.15-u10: {package: {name: redis-server, version: '"+newerRedis+"'}}}\n"+noRolloutWaits, 1)+
 		"echo redis-server >packages; chmod 644 packages agent.yaml; chmod 755 . ..")
 	cache.bootstrapInstance(t, guide[1], guide[2])
@@ -318,14 +318,14 @@ func TestHandBackIsInterrupted(t *testing.T) {
 source: {file: /etc/ferryman/desired.yaml}
 database: {engine: redis, address: "ADDRESS:6379", data_dir: /var/lib/redis, config_file: /etc/redis/redis.conf,
   password_file: /etc/ferryman/password, supervisor: systemd, unit: redis-server}`,
-			"/etc/ferryman/desired.yaml": "{cluster: cache, nodes: 3, database: {engine: redis, failover: {mode: automatic}}}",
+			"/etc/ferryman/desired.yaml": "{cluster: cache, nodes: 3, database: {engine: redis, tls: {managed: false}, failover: {mode: automatic}}}",
 			"/etc/ferryman/password":     ownerPassword,
 			"/etc/ferryman/instances/orders/agent.yaml": `node: {listen: ":7441"}
 join: ["n1:7441"]
 source: {file: /etc/ferryman/instances/orders/desired.yaml}
 database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, password_file: /etc/ferryman/password,
   supervisor: systemd, unit: postgres-orders}`,
-			"/etc/ferryman/instances/orders/desired.yaml": "{cluster: orders, nodes: 3, database: {engine: postgresql, failover: {mode: automatic}}}",
+			"/etc/ferryman/instances/orders/desired.yaml": "{cluster: orders, nodes: 3, database: {engine: postgresql, tls: {managed: false}, failover: {mode: automatic}}}",
 			"/etc/systemd/system/postgres-orders.service": "[Service]\nUser=postgres\nExecStart=/bin/false\n",
 		})
 	}

@@ -292,7 +292,7 @@ func (s postgresCluster) awaitRestore(t *testing.T) {
 // new one from the repository and its secrets.
 func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
 	s := newBackupTest(t, func(backupTest) string {
-		return "mv /etc/ferryman/backup/* /root; sed -i 's/{engine: postgresql,/& tls: {managed: true},/' /etc/ferryman/desired.yaml\n" +
+		return "mv /etc/ferryman/backup/* /root; sed -i 's/managed: false/managed: true/' /etc/ferryman/desired.yaml\n" +
 			"cp /etc/ferryman/desired.yaml /root\n"
 	})
 	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n")

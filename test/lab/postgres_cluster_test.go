@@ -19,10 +19,15 @@ import (
 // This file creates a cluster of Debian's PostgreSQL with the unmodified commands of
 // docs/postgresql/manual-setup.md.
 
-// setupGuide returns the shell code blocks of a section of docs/postgresql/manual-setup.md.
+// setupGuide returns the shell code blocks of a section of docs/postgresql/manual-setup.md. A new
+// cluster admits the tests' plaintext clients.
 func setupGuide(t *testing.T, section string) []string {
 	t.Helper()
-	return guideBlocks(t, "postgresql/manual-setup.md", section)
+	blocks := guideBlocks(t, "postgresql/manual-setup.md", section)
+	if section == "New cluster" {
+		blocks[0] = withoutTLS(blocks[0])
+	}
+	return blocks
 }
 
 // ownerPassword is the password that the guide uses.

@@ -61,7 +61,7 @@ cat >/etc/ferryman/desired.yaml <<END
 cluster: orders
 generation: 1
 nodes: 3
-database: {engine: postgresql, failover: {mode: automatic}}
+database: {engine: postgresql, tls: {managed: false}, failover: {mode: automatic}}
 END
 ferryman setup
 `

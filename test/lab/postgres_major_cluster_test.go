@@ -60,7 +60,7 @@ cat >/etc/ferryman/desired.yaml <<END
 cluster: orders
 generation: 1
 nodes: 3
-database: {engine: postgresql, version: %q, durability: required, failover: {mode: automatic}%s}
+database: {engine: postgresql, tls: {managed: false}, version: %q, durability: required, failover: {mode: automatic}%s}
 rollout: {canary: 0, minHealthy: 1s}
 releases:
   postgresql/%s: {package: {name: postgresql-15, version: %s}}

@@ -68,11 +68,6 @@ func (s *standbyTest) sourceCALine(host string) string {
 	return fmt.Sprintf("  sourceCA: %q\n", s.sourceCA[host])
 }
 
-// withManagedTLS turns on Ferryman's certificates in a desired state from the manual.
-func withManagedTLS(text string) string {
-	return strings.Replace(text, "{engine: postgresql,", "{engine: postgresql, tls: {managed: true},", 1)
-}
-
 // awaitOn returns the first report of a host's cluster that satisfies done.
 func (s *standbyTest) awaitOn(t *testing.T, host, what string, done func(model.Report) bool) (r model.Report) {
 	t.Helper()
@@ -158,8 +153,8 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 }
 
 func (s *standbyTest) create(t *testing.T) {
-	page := setupGuide(t, "New cluster")
-	install := strings.Replace(withManagedTLS(page[0]), "apt-get install", "apt-get install --no-upgrade", 1) +
+	page := guideBlocks(t, "postgresql/manual-setup.md", "New cluster") // with its default of TLS
+	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1) +
 		"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"
 	var installing sync.WaitGroup
 	for _, host := range labHosts {
@@ -188,9 +183,8 @@ func (s *standbyTest) create(t *testing.T) {
 
 	west := s.west[0]
 	s.sourceCA = map[string]string{west: s.ferryman(t, s.east[0], "certs database-ca")}
-	s.put(t, west, map[string]string{
-		"/etc/ferryman/desired.yaml": withManagedTLS(s.yamlBlocks(t, "Creating one")[0]) + s.sourceCALine(west),
-	})
+	desired := s.yamlBlocks(t, "Creating one")[0]
+	s.put(t, west, map[string]string{"/etc/ferryman/desired.yaml": desired + s.sourceCALine(west)})
 	s.runInSrv(t, west, strings.Replace(page[1], "init orders", "init orders-west", 1))
 	s.insert(t, s.east[0], 2)
 	s.awaitStandbyRows(t, s.west, "1 2")

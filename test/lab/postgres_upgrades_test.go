@@ -100,7 +100,7 @@ cat >/etc/ferryman/desired.yaml <<END
 cluster: orders
 generation: 2
 nodes: 3
-database: {engine: postgresql, version: "%[1]s", failover: {mode: automatic}}
+database: {engine: postgresql, tls: {managed: false}, version: "%[1]s", failover: {mode: automatic}}
 rollout: {bake: 1s, minHealthy: 1s}
 releases:
   postgresql/%[1]s: {package: {name: postgresql-15, version: %[2]s}}

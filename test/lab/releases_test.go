@@ -56,7 +56,7 @@ func (p *releaseTest) signAndPublish(t *testing.T, version, releases string) {
 cluster: orders
 generation: %d
 nodes: %d
-database: {engine: redis, version: %s, restartGeneration: %d, failover: {mode: automatic}}
+database: {engine: redis, tls: {managed: false}, version: %s, restartGeneration: %d, failover: {mode: automatic}}
 %s
 rollout: {canary: 0, minHealthy: 2s}
 releases:

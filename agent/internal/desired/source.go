@@ -97,6 +97,7 @@ type localFile struct {
 	digest     string
 	edited     time.Time
 	declines   bool   // the protection of logical slots, which the digest does not show
+	noTLS      bool   // TLSPolicy.Declined, likewise
 	problem    string // why it cannot be parsed
 }
 
@@ -119,7 +120,7 @@ func (w *FileWatcher) Run(ctx context.Context) {
 		etag = next
 		a, err := w.Parse(raw)
 		latest := localFile{raw: raw, generation: a.Document.Generation, digest: a.Digest, edited: file.Edited(),
-			declines: a.Document.Database.DeclinesSlotProtection()}
+			declines: a.Document.Database.DeclinesSlotProtection(), noTLS: a.Document.Database.TLS.Declined}
 		if errors.As(err, new(source.Problem)) {
 			latest.problem = fmt.Sprintf("%s on this node cannot be read: %v", w.Path, err)
 		}
@@ -140,13 +141,14 @@ func (w *FileWatcher) Problem() string {
 }
 
 // Offer returns the file's content if it is newer than active, by generation or, for documents
-// without one, by modification time, or if it has a setting that format 6 has dropped from active.
+// without one, by modification time, or if it adds a setting that the digest does not show.
 // Otherwise it returns nil.
 func (w *FileWatcher) Offer(active *model.Accepted) []byte {
 	switch f := w.latest.Load(); {
 	case f == nil || f.digest == "":
 	case active == nil,
 		!active.Implicit && f.digest == active.Digest && f.declines && !active.Document.Database.DeclinesSlotProtection(),
+		f.digest == active.Digest && f.noTLS && active.DefaultTLS,
 		active.Implicit && f.digest != active.Digest && f.edited.After(active.At),
 		!active.Implicit && f.generation > active.Document.Generation:
 		return f.raw

@@ -44,7 +44,7 @@ func (c *cluster) compareSources() {
 
 func (c *cluster) compareTLS() {
 	const managed = "database.tls.managed"
-	policy, verifiable := c.doc.Database.TLS, c.State.DatabaseCA.Verifiable()
+	policy, verifiable := c.State.TLSPolicy(), c.State.DatabaseCA.Verifiable()
 	for _, m := range c.databases {
 		for _, svc := range c.serving(m) {
 			add := func(key, cause string) { c.addExplained(key, m.ID, settling, cause, "database.tls") }

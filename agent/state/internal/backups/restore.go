@@ -185,6 +185,10 @@ func restoreOutcome(tx *txn.Tx, st model.Step, result model.BackupResult) {
 		r.Restored, r.Reason = result.Restored, ""
 		tx.Event("restore", model.EventRestoreCopied, st.Node, st.ID, false,
 			"node %s has restored a separate copy of the database from %s", tx.Name(st.Node), r.Restored)
+		if r.Bootstrap && !tx.State.Initialised && tx.State.Format >= model.FormatDefaultTLS {
+			tx.SetDefaultTLS(result.HadTLS && (tx.State.HasDefaultTLS() || tx.State.MayGetDefaultTLS()),
+				"a restored database keeps the setting of the cluster that took the backups")
+		}
 		tx.EnterRestorePhase(model.RestoreReady)
 	case (result.Invalid || result.Damaged) && restoreMayFail(tx):
 		FinishRestore(tx, o.Reason)

@@ -33,6 +33,11 @@ type tlsVerdict struct {
 
 // DescribeTLS adds the server's encryption to out, which has its role.
 func (w *Watcher) DescribeTLS(out *model.Instance) {
+	if !out.Initialised && w.cfg.Extra[conf.OptionTLSCA] == "" {
+		if used, err := certs.ReadMarker(w.cfg); err == nil {
+			out.StartedWithTLS = &used
+		}
+	}
 	v := w.tls.Load()
 	for _, warning := range v.warnings {
 		out.WarnAbout("database.tls", warning)

@@ -160,8 +160,12 @@ func desiredShowCommand() *cobra.Command {
 
 // activeDocument returns the accepted desired state, ready to be published again. It makes
 // automatic failover explicit, because only the minimal form, which has no generation, implies it.
+// It does the same for the TLS that a new database has got by default.
 func activeDocument(s model.State) model.Document {
 	doc := s.Accepted.Document
+	if s.HasDefaultTLS() {
+		doc.Database.Engine, doc.Database.TLS = s.DatabaseEngine(), s.TLSPolicy()
+	}
 	if s.FailoverMode() == model.FailoverAutomatic && doc.Database.Failover.Mode == "" {
 		doc.Database.Failover.Mode = model.FailoverAutomatic
 	}

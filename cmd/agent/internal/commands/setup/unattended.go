@@ -137,7 +137,7 @@ func (u *unattendedJoin) run(ctx context.Context) error {
 		u.Password, u.BackupSecrets = []byte(cmp.Or(inherited, h.Secrets.Password)+"\n"), h.Secrets.Backups
 		u.SourceSecrets = h.Secrets.Source
 	}
-	u.Networks, u.OptionalNetworks, u.ServedTLS = h.Networks, true, doc.Database.TLS.Managed
+	u.Networks, u.OptionalNetworks, u.ServedTLS = h.Networks, true, doc.CreatesWithTLS()
 	if u.Address, err = quickstart.AddressIn(h.Networks); err != nil {
 		return err
 	}

@@ -121,6 +121,7 @@ waits:
   unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.
   unreachable: The action needs a node that is unreachable.
   unsaved: Recently acknowledged writes might not survive a power failure.
+  unverified-source: A new standby cluster cannot verify its source. Set `standby.sourceCA`, or `standby.allowUnverified`.
   versions: An update would add a third version that no preflight has checked, or a version cannot read the primary's data.
   vote: A departing voter is waiting for a new node to become a voter.
   window: The current time is outside `rollout.windows`.
@@ -210,6 +211,7 @@ operations:
 traits:
   fenceStops: Fencing stops the server, which next starts read-only. Otherwise a fenced server keeps running and serving its replicas.
   majorUpgrades: Built-in engines only. A higher major version is reached by converting the data.
+  wantsCA: Built-in engines only. A new database gets certificates from Ferryman unless the desired state declines them.
   maxDownPerGroup: Maximum number of services of one `group` that may be down; 0 leaves only the rollout's limit.
   ops: Supported operations.
   primaries: 1 for a single primary; 0 if all instances accept writes or the database elects its own.
@@ -273,6 +275,7 @@ status:
   role: Either `primary` or `replica`.
   running: The server is running.
   setAside: Preserved data directories, each with `path`, `bytes` and the timestamp `since`.
+  startedWithTLS: Built-in engines only. Whether the address of a server without data serves TLS, if only a restart changes that.
   streaming: The replica is connected and has finished its initial synchronization.
   syncOf: Addresses of the instances that may act as synchronous replicas.
   syncOwner: Set to `cluster` on a primary that accepts the default durability, or `server` if it has synchronous settings of its own. Omit it after a `sync` without `default`.

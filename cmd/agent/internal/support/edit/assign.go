@@ -57,13 +57,21 @@ func Assign(text []byte, changes []Assignment) ([]byte, error) {
 }
 
 // AssignIn is Assign for the cluster whose state is s. Where the cluster would refuse the mere
-// removal of a key, it writes the value that turns the key off.
+// removal of a key, it writes the value that turns the key off. It also spells out a default of
+// database.tls.managed for the keys that require that one.
 func AssignIn(s model.State, text []byte, changes []Assignment) ([]byte, error) {
 	text, err := Assign(text, changes)
 	if err != nil {
 		return nil, err
 	}
 	doc, err := source.Parse(text, "")
+	const managed = "database.tls.managed"
+	if err != nil && s.HasDefaultTLS() && !slices.ContainsFunc(changes, func(a Assignment) bool { return a.Key == managed }) {
+		explicit, _ := Assign(text, []Assignment{{Key: "database.engine", Value: s.DatabaseEngine()}, {Key: managed, Value: "true"}})
+		if doc, err = source.Parse(explicit, ""); err == nil {
+			text = explicit
+		}
+	}
 	if err != nil {
 		return text, nil // the caller reports that, with the file's name
 	}

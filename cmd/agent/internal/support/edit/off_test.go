@@ -140,3 +140,15 @@ func TestStandbyClusterMayOmitOnlyTheSourcesRepository(t *testing.T) {
 		t.Errorf("a demotion that waits for a broken repository cannot do without it: %v", err)
 	}
 }
+
+func TestDefaultTLSIsSpelledOutOnlyIfAKeyNeedsIt(t *testing.T) {
+	t.Parallel()
+	s := stateOf(t, "nodes: 3")
+	s.Accepted.DefaultTLS, s.Members = true, map[model.NodeID]model.Member{"n1": {Services: []model.Service{{Engine: "redis"}}}}
+	for change, want := range map[Assignment]bool{{Key: "nodes", Value: "4"}: false, {Key: "database.tls.names", Value: "[db]"}: true} {
+		text, err := AssignIn(s, []byte("nodes: 3"), []Assignment{change})
+		if parsed(t, text, err).Database.TLS.Managed != want {
+			t.Errorf("%s: got\n%s", change.Key, text)
+		}
+	}
+}

@@ -176,8 +176,8 @@ func (p *planner) firstDesiredState() []byte {
 	}
 	text := fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
 		p.Cluster, p.Nodes, p.Engine.Name, mode)
-	if p.wantsTLS() {
-		text = append(text, "  tls:\n    managed: true\n"...)
+	if p.wantsTLS() || p.NoTLS {
+		text = fmt.Appendf(text, "  tls:\n    managed: %t\n", p.wantsTLS())
 	}
 	if p.Engine.SizeFor != nil && !p.Adopt && p.Memory > 0 {
 		text = fmt.Appendf(text, "  # For %s of memory and %s of disk.\n  parameters:\n", p.Memory.Human(), p.Disk.Human())

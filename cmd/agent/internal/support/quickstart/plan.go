@@ -405,11 +405,12 @@ func (p *planner) withTLS(text []byte, path string) ([]byte, error) {
 	const key = "database.tls.managed"
 	doc, err := source.Read(text, path)
 	switch {
-	case err != nil || !p.wantsTLS() || doc.Database.TLS.Managed || slices.Contains(doc.Off, key) || doc.Database.ConfiguresTLS():
+	case err != nil || !p.wantsTLS() && !p.NoTLS || doc.Database.TLS.Managed || doc.Database.DeclinesTLS():
 		return text, err
 	case !source.Signed(text):
 		return edit.Assign(text, []edit.Assignment{
-			{Key: "database.engine", Value: cmp.Or(doc.Database.Engine, p.Engine.Name)}, {Key: key, Value: "true"},
+			{Key: "database.engine", Value: cmp.Or(doc.Database.Engine, p.Engine.Name)},
+			{Key: key, Value: fmt.Sprint(p.wantsTLS())},
 		})
 	}
 	return nil, fmt.Errorf("%w: the desired state is signed, so %s cannot be added to it; set that key to true or "+
@@ -440,7 +441,7 @@ func withPooler(text []byte, path string, accepted []string) ([]byte, error) {
 func (p *planner) addedKeys(given []byte, path string) string {
 	var keys []string
 	doc, _ := source.Read(given, path)
-	if p.managedTLS && !doc.Database.TLS.Managed {
+	if (p.managedTLS || p.NoTLS) && !doc.Database.TLS.Managed && !doc.Database.DeclinesTLS() {
 		keys = append(keys, "database.tls.managed")
 	}
 	if p.Pooler && !doc.Database.Pooler.Enabled {

@@ -32,7 +32,7 @@ func (r *reviewer) reviewDNS() {
 	}
 	for _, m := range r.members() {
 		for _, svc := range r.View.Nodes[m.ID].Status.Services {
-			if tls := svc.Instance.TLS; tls != nil && tls.Names != "" && !tls.Covers(names[0]) && !r.doc.Database.TLS.Managed {
+			if tls := svc.Instance.TLS; tls != nil && tls.Names != "" && !tls.Covers(names[0]) && !r.State.TLSPolicy().Managed {
 				uncertified = append(uncertified, m.Name)
 			}
 		}

@@ -36,7 +36,7 @@ func (r *reviewer) reviewTLS() {
 	case r.State.Standby != nil:
 		remedy = "set standby.sourceCA and database.tls.managed, as docs/postgresql/tls.md describes"
 		renew = "update standby.sourceCA, or " + renew
-	case r.doc.Database.TLS.Managed:
+	case r.State.TLSPolicy().Managed:
 		remedy, renew = "see `ferryman status`", "see `ferryman status`, or run `ferryman certs database-ca --rotate`"
 	case builtin.Resolve(engine).TLSOnly: // clients would notice a change of its own port
 		remedy = fmt.Sprintf("open a second port for TLS with `%s`, and move the clients to it, as docs/%s/tls.md describes",
@@ -66,7 +66,7 @@ func (r *reviewer) reviewTLS() {
 			strings.Join(slices.Compact(unverified), ", "))
 	} else if len(plaintext) > 0 {
 		r.add("tls", remedy, "the database on %s offers no TLS, so clients and replication use plaintext", strings.Join(plaintext, ", "))
-	} else if policy := r.doc.Database.TLS; len(unverified) > 0 && policy.Port != 0 {
+	} else if policy := r.State.TLSPolicy(); len(unverified) > 0 && policy.Port != 0 {
 		r.add("tls", fmt.Sprintf("open port %d between the hosts, then run `ferryman switchover`", policy.Port),
 			"replication to %s uses plaintext", strings.Join(unverified, ", "))
 	} else if policy.Port != 0 && !policy.Only {
@@ -79,7 +79,7 @@ func (r *reviewer) reviewTLS() {
 		r.add("tls", remedy, "replication to %s does not verify the certificate of its source", strings.Join(unverified, ", "))
 	}
 	r.reviewPlaintextRules()
-	if ca := r.State.DatabaseCA; ca != nil && (r.doc.Database.TLS.Managed || r.State.Topology.HasTLS()) {
+	if ca := r.State.DatabaseCA; ca != nil && (r.State.TLSPolicy().Managed || r.State.Topology.HasTLS()) {
 		r.reviewCA(ca)
 	}
 }
