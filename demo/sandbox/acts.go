@@ -302,7 +302,8 @@ func (p *Session) kill(ctx context.Context, pick func(model.Report) model.NodeID
 		if h.Kept == "" {
 			continue
 		}
-		if err := p.Cluster.Request(ctx, model.Request{Kind: model.RequestReleaseHost, Node: h.Name}); err != nil {
+		if err := p.Cluster.Request(ctx, model.Request{Kind: model.RequestReleaseHost, Node: h.Name,
+			Consent: model.ConsentTo(model.CostLostWrites)}); err != nil {
 			return err
 		}
 		p.view.note("released host %s, which was kept in case it had the only copy of a write", h.Name)

@@ -76,7 +76,8 @@ func TestLostPrimaryHostIsKeptUntilReleased(t *testing.T) {
 	c.awaitAgentExit(t, old)
 	awaitKept("the host that came back has not rejoined", c.idle())
 
-	if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestReleaseHost, Node: old}); err != nil {
+	if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestReleaseHost, Node: old,
+		Consent: model.ConsentTo(model.CostLostWrites)}); err != nil {
 		t.Fatal(err)
 	}
 	c.await(t, "the released host is destroyed", func(r model.Report) error {

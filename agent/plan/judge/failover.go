@@ -84,7 +84,7 @@ func checkPrimaryHasFailed(t *trial) error {
 		return nil
 	case in.Writable && in.Unobservable != "":
 		return refusal("the primary %s cannot be queried (%s), but may still serve its clients; to kill "+
-			"it and accept possible data loss, add --primary-is-dead", c.PrimaryName(), in.Unobservable)
+			"it, add --primary-is-dead", c.PrimaryName(), in.Unobservable)
 	case in.Writable:
 		if r.Dead { // the next poll may fail
 			t.Patience = silence

@@ -91,6 +91,7 @@ var checks = map[model.RequestKind]func(*trial) error{
 	model.RequestRestartNode:        checkNodeRequest,
 	model.RequestReinit:             checkNodeRequest,
 	model.RequestLeave:              checkLeave,
+	model.RequestReleaseHost:        addDestroyedHost,
 	model.RequestUnmanage:           checkPause,
 	model.RequestFreeze:             checkFreeze,
 	model.RequestUnfreeze:           checkUnfreeze,

@@ -168,6 +168,11 @@ func rows() map[model.RequestKind][]row {
 	revocable := func() *cluster {
 		return healthy(3).required().confirmed().member("n1", hasKey).member("n2", hasKey).member("n3", hasKey)
 	}
+	kept := func() *cluster {
+		c := healthy(3).member("n1", hasKey).member("n2", hasKey).member("n3", hasKey).silent("n3", long)
+		c.State.RetiredHosts = []model.RetiredHost{{Node: "n3", Name: "n3", Kept: "it was the primary"}}
+		return c
+	}
 	// plain is the row of a kind of request that only state.Apply checks.
 	plain := func(r request, want string) []row { return []row{{"in a healthy cluster", healthy(3), r, want}} }
 	return map[model.RequestKind][]row{
@@ -292,6 +297,10 @@ func rows() map[model.RequestKind][]row {
 			{"by revocation, while another replica has caught up", revocable(), request{Node: "n3", Revoke: true}, "admitted: weak-quorum"},
 			{"by revocation, while the primary is silent", revocable().silent("n1", long), request{Node: "n3", Revoke: true},
 				"needs consent: --accept lost-writes"},
+			{"by revocation of the only replica, while the primary is silent", healthy(2).required().confirmed().
+				member("n1", hasKey).member("n2", hasKey).silent("n1", long), request{Node: "n2", Revoke: true}, "needs consent: --accept lost-writes"},
+			{"by revocation of a kept host", kept(), request{Node: "n3", Revoke: true}, "needs consent: --accept lost-writes"},
+			{"of a kept host, which stays kept", kept(), to("n3"), "admitted: weak-quorum"},
 			{"of a dead node, while a leaving replica is kept for commits", healthy(3).required().silent("n2", long).
 				member("n3", func(m *model.Member) { m.Want, m.KeptForCommits = model.WantLeaving, true }), to("n2"), "admitted"},
 			{"of nobody", healthy(3), to("n9"), "refused: there is no node"},
@@ -383,7 +392,8 @@ func rows() map[model.RequestKind][]row {
 		model.RequestCancelTurn:       plain(to("n2"), "refused: turn"),
 		model.RequestContinueHosts:    plain(request{}, "refused: halt"),
 		model.RequestAbortHosts:       plain(request{}, "refused: pass"),
-		model.RequestReleaseHost:      plain(to("n4"), "refused: is being kept"),
+		model.RequestReleaseHost: append(plain(to("n4"), "refused: is being kept"),
+			row{"of a kept host", kept(), to("n3"), "needs consent: --accept lost-writes"}),
 	}
 }
 

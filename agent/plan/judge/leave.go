@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -15,7 +16,7 @@ func checkLeave(t *trial) error {
 	c, r := t.c, t.request
 	n, member := c.Node(t.member().ID)
 	if !member { // a node that has left can still be revoked
-		return nil
+		return addDestroyedHost(t)
 	}
 	// A revocation must not wait, and nothing can keep a host that is being terminated.
 	forced := r.Revoke || n.Member.LeaveOnTerminate && r.By == n.Name()
@@ -34,9 +35,30 @@ func checkLeave(t *trial) error {
 			t.request.Consent = t.request.Consent.With(cost.Kind)
 		}
 	}
-	if r.Revoke && facts.MayHaveOnlyReplicaOfWrite(c, n) { // no failover would wait for it any more
+	if !r.Revoke {
+		return nil
+	}
+	if facts.MayHaveOnlyReplicaOfWrite(c, n) { // no failover would wait for it any more
 		t.cost(model.CostLostWrites, "%s may be the only replica with some acknowledged writes, so a failover "+
 			"could lose them; if there is time, let the other replicas catch up with the primary first", n.Name())
+	}
+	return addDestroyedHost(t)
+}
+
+// addDestroyedHost adds the cost of a request that gives up the data of the host that it names, if
+// the provisioner would otherwise keep that host.
+func addDestroyedHost(t *trial) error {
+	c, name, why := t.c, t.request.Node, ""
+	if m := t.member(); m.ID != "" && facts.ServerHasHosts(c) {
+		why = facts.WhyKept(c, m.ID)
+	}
+	for _, h := range c.State.RetiredHosts {
+		if h.Name == name || h.Node == model.NodeID(name) {
+			why = cmp.Or(why, h.Kept)
+		}
+	}
+	if why != "" {
+		t.cost(model.CostLostWrites, "host %s will be destroyed, and may have the only copy of some writes: %s", name, why)
 	}
 	return nil
 }

@@ -243,9 +243,10 @@ func WhyCopyNeeded(c *Cluster, n upgrade.Node) string {
 // MayHaveOnlyReplicaOfWrite reports whether a failover to another replica could lose writes that n
 // has confirmed, if it did not ask n.
 func MayHaveOnlyReplicaOfWrite(c *Cluster, n upgrade.Node) bool {
-	needed := min(c.State.Primary.SyncReplicas, stayingSynchronous(c, n))
-	return needed > 0 && slices.Contains(proof.Holders(c.State), n.ID()) &&
-		(!c.PrimaryService().Current().Writable || !c.PrimaryReachable() || caughtUpExcept(c, n.ID()) < needed)
+	confirming := c.State.Primary.SyncReplicas
+	return confirming > 0 && slices.Contains(proof.Holders(c.State), n.ID()) &&
+		(!c.PrimaryService().Current().Writable || !c.PrimaryReachable() ||
+			caughtUpExcept(c, n.ID()) < min(confirming, stayingSynchronous(c, n)))
 }
 
 // IsConnected reports whether the primary last listed a service of n among its replicas.

@@ -141,8 +141,8 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 	keeps := tx.State.Format >= model.FormatLossConsent && !r.Consents().Covers(model.CostLostWrites)
 	switch {
 	case f != nil && to == "" && !r.Dead && !forced:
-		return txn.Refuse("a failover is already in progress; to force it and accept possible data loss, " +
-			"name the node to promote or pass --primary-is-dead")
+		return txn.Refuse("a failover is already in progress; to force it, name the node to promote or pass " +
+			"--primary-is-dead, and accept possible data loss with --accept lost-writes")
 	case f != nil:
 		f.By, f.To, f.Dead, f.KeepsWrites = r.By, to, f.Dead || r.Dead, keeps
 		if forced {

@@ -28,8 +28,8 @@ type RequestCommand struct {
 	Message string
 	// Deferrable is set if a freeze or pause delays the request's effect instead of refusing it.
 	Deferrable bool
-	// Costs returns what the operator must accept first. It is nil if the request costs nothing.
-	Costs func(model.State, model.Request) []model.Cost
+	// HasCosts is set if the request can need the operator's consent.
+	HasCosts bool
 	// DryRun prints what the request would do; nil if the command has no --dry-run.
 	DryRun func(io.Writer, model.Report, string) error
 }
@@ -55,9 +55,10 @@ func (w RequestCommand) Command() *cobra.Command {
 					return w.DryRun(c.OutOrStdout(), report, r.Node)
 				})
 			}
-			if w.Costs != nil {
-				if err := k.WithReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) error {
-					return costs.ConfirmCosts(c, w.Costs(report.State, r), Prompt{Question: "Go on?"})
+			if w.HasCosts {
+				if err := k.WithReport(c, func(_ context.Context, _ *rpc.ControlClient, report model.Report) (err error) {
+					r, err = costs.Confirm(c, report, r, Prompt{Question: "Go on?"})
+					return err
 				}); err != nil {
 					return err
 				}
@@ -78,7 +79,7 @@ func (w RequestCommand) Command() *cobra.Command {
 	if w.DryRun != nil {
 		c.Flags().BoolVar(&dry, "dry-run", false, "show what would be done without changing anything")
 	}
-	if w.Costs != nil {
+	if w.HasCosts {
 		costs.AddFlags(c, "do not ask for confirmation")
 	}
 	if w.Expires {

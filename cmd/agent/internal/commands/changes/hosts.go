@@ -42,20 +42,9 @@ with asynchronous replication. Copy what you need from its disk, then release it
 destroys the host and its data once it has been replaced.
 
 The command asks first, and a script must pass --accept lost-writes.`,
-			Costs: costOfRelease,
-			Args:  cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] }, Deferrable: true,
+			HasCosts: true,
+			Args:     cobra.ExactArgs(1), Fill: func(r *model.Request, args []string) { r.Node = args[0] }, Deferrable: true,
 			Message: "the host is released, and will be destroyed once it has been replaced"}.Command())
-}
-
-// costOfRelease returns no cost for a host that is not kept, because the leader refuses that.
-func costOfRelease(s model.State, r model.Request) (costs []model.Cost) {
-	for _, h := range s.RetiredHosts {
-		if h.Kept != "" && (h.Name == r.Node || h.Node == model.NodeID(r.Node)) {
-			costs = append(costs, model.Cost{Kind: model.CostLostWrites,
-				Message: render.PrintableLine(h.WhyKept()) + "; its data will be destroyed"})
-		}
-	}
-	return costs
 }
 
 // hostData is one host in the output of `hosts status -o json`.

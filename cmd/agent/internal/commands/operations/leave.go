@@ -24,7 +24,8 @@ script must pass --accept blocked-commits, and for the reserve of a major upgrad
 
 Use --revoke for a stolen or compromised host, even if it has already left. The
 cluster then rejects all of its keys. Change the database passwords afterwards,
-because the host knows them.`,
+because the host knows them. If the host may have the only copy of some writes, a
+script must also pass --accept lost-writes.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return k.With(c, func(client *rpc.ControlClient) error {
 				if len(args) == 0 { // removal is too risky to default to this node
