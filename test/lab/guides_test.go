@@ -220,4 +220,4 @@ func TestNDBGuide(t *testing.T) {
 }
 
 // withoutTLS declines TLS in a guide's block that sets up a host by hand.
-var withoutTLS = strings.NewReplacer(" failover: {", " tls: {managed: false}, failover: {").Replace
+var withoutTLS = strings.NewReplacer(" failover: {", " tls: {managed: false}, failover: {", "'hostssl ", "'host ").Replace

@@ -184,8 +184,10 @@ func (s *standbyTest) create(t *testing.T) {
 	west := s.west[0]
 	s.sourceCA = map[string]string{west: s.ferryman(t, s.east[0], "certs database-ca")}
 	desired := s.yamlBlocks(t, "Creating one")[0]
-	s.put(t, west, map[string]string{"/etc/ferryman/desired.yaml": desired + s.sourceCALine(west)})
+	s.put(t, west, map[string]string{"/etc/ferryman/desired.yaml": desired})
 	s.runInSrv(t, west, strings.Replace(page[1], "init orders", "init orders-west", 1))
+	s.awaitOn(t, west, "the wait for standby.sourceCA", func(r model.Report) bool { return harness.WaitsWith("unverified-source")(r) == nil })
+	s.setStandby(t, s.west, desired[strings.Index(desired, "standby:"):])
 	s.insert(t, s.east[0], 2)
 	s.awaitStandbyRows(t, s.west, "1 2")
 	s.awaitOutput(t, west, "status", "this is a standby cluster(?s:.*)Standby streaming from n.:5432; last replayed commit")
