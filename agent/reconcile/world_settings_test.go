@@ -54,7 +54,7 @@ func (w *world) chooseSettings(seed uint64) {
 // another zone has a replica, or "".
 func (w *world) zonesUnsettled() string {
 	p := w.primary()
-	if !slices.ContainsFunc(w.replicas(), func(n *simNode) bool { return n.zone != p.zone }) {
+	if !w.byDefault || !slices.ContainsFunc(w.replicas(), func(n *simNode) bool { return n.zone != p.zone }) {
 		return ""
 	}
 	for _, n := range w.replicas() {

@@ -55,12 +55,15 @@ func mountDisks(dirs ...string) string {
 // desiredStateScript returns a script that writes the first desired state, with more keys of the
 // database.
 func (m *majorTest) desiredStateScript(database string) string {
+	if !strings.Contains(database, "tls:") {
+		database += ", tls: {managed: false}"
+	}
 	return fmt.Sprintf(`echo postgresql-15 >>/etc/ferryman/packages
 cat >/etc/ferryman/desired.yaml <<END
 cluster: orders
 generation: 1
 nodes: 3
-database: {engine: postgresql, tls: {managed: false}, version: %q, durability: required, failover: {mode: automatic}%s}
+database: {engine: postgresql, version: %q, durability: required, failover: {mode: automatic}%s}
 rollout: {canary: 0, minHealthy: 1s}
 releases:
   postgresql/%s: {package: {name: postgresql-15, version: %s}}
