@@ -41,6 +41,9 @@ type Topology struct {
 	// TLS reports that the services authenticate each other with certificates from the database
 	// CA. It is fixed when the database is created, and requires FormatSafeDefaults.
 	TLS bool `json:"tls,omitempty"`
+	// SecuresClients reports that the services for clients refuse plaintext, unless their
+	// parameters say otherwise. It is fixed likewise, and requires FormatDefaultTLS.
+	SecuresClients bool `json:"securesClients,omitempty"`
 	// Reserved are the IDs of an adopted database's clients. No new service gets one of them.
 	Reserved []int `json:"reserved,omitempty"`
 	// Services are ordered by ID.

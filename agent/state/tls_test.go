@@ -183,3 +183,28 @@ func TestStandbyKeepsVerifyingItsSources(t *testing.T) {
 		{"an adopted one", seeded(model.FormatDefaultTLS, ""), silent, ""},
 	})
 }
+
+func TestNewSQLNodesRefusePlaintextUnlessDeclined(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		format                  uint32
+		declined, adopted, want bool
+	}{
+		"new":              {format: state.Format, want: true},
+		"declined":         {format: state.Format, declined: true},
+		"adopted":          {format: state.Format, adopted: true},
+		"beside old agent": {format: model.FormatDefaultTLS - 1},
+	} {
+		s := bootstrapped(t)
+		s.Format = tt.format
+		s = apply(t, s, accept(model.Document{Generation: 1, Nodes: 3,
+			Database: model.Database{Engine: "ndb", TLS: model.TLSPolicy{Declined: tt.declined}}}))
+		for generation := range uint64(2) { // a later topology keeps it
+			s = apply(t, s, transitions(change{Kind: model.TransitionTopology,
+				Topology: &model.Topology{Generation: generation + 1, Adopted: tt.adopted}}))
+			if s.Topology.SecuresClients != tt.want {
+				t.Errorf("%s, topology %d: got %t", name, generation+1, !tt.want)
+			}
+		}
+	}
+}

@@ -55,12 +55,13 @@ func changeTopology(tx *txn.Tx, t model.Transition) error {
 // withDefaults returns next with the defaults that the database has, or gets if it is new.
 func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 	if old := tx.State.Topology; old != nil {
-		next.ReplicatesByDefault, next.TLS = old.ReplicatesByDefault, old.TLS
+		next.ReplicatesByDefault, next.TLS, next.SecuresClients = old.ReplicatesByDefault, old.TLS, old.SecuresClients
 	} else if !next.Adopted && tx.State.Format >= model.FormatSafeDefaults {
 		next.ReplicatesByDefault = true
 		if a := tx.State.Accepted; a != nil {
 			secures := builtin.Resolve(a.Document.Database.Engine).SecuresNodes
 			next.TLS = secures != nil && secures(a.Document.Database)
+			next.SecuresClients = secures != nil && tx.State.Format >= model.FormatDefaultTLS && a.Document.CreatesWithTLS()
 		}
 	}
 	return &next

@@ -4,8 +4,10 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"database/sql"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -14,6 +16,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-sql-driver/mysql"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
@@ -177,7 +181,7 @@ func TestRealManagedTLS(t *testing.T) {
 	if c.product.RonDB {
 		return // it gets no certificates
 	}
-	c.topology.TLS = true
+	c.topology.TLS, c.topology.SecuresClients = true, true
 	ids := []int{49, 1, 2, sqlID}
 	c.place(model.StageActive, ids...)
 	if _, err := c.do(49, model.OpConfigure, model.Args{Home: c.releases[0]}); !isBlocked(err) {
@@ -206,6 +210,9 @@ func TestRealManagedTLS(t *testing.T) {
 	}
 	checkEncrypted()
 
+	c.step("an SQL node refuses plaintext, and its clients can verify it")
+	c.expectClientTLS(old)
+
 	for _, lost := range []int{2, 1} {
 		c.step(fmt.Sprintf("data node %d moves to a new address, and its peer can still restart", lost))
 		c.kill(lost)
@@ -226,6 +233,7 @@ func TestRealManagedTLS(t *testing.T) {
 		must(t, c.nodes[id].Engine.(dbhooks.Tender).Tend(t.Context()))
 		c.expectNeeds(model.NeedsRestart, id)
 	}
+	c.expectClientTLS(next) // without a restart
 	for _, id := range ids {
 		c.restart(id)
 		c.write(5)
@@ -234,4 +242,30 @@ func TestRealManagedTLS(t *testing.T) {
 		}
 	}
 	c.expectNeeds("", ids...)
+}
+
+// expectClientTLS checks that the SQL node has a certificate from ca, and refuses plaintext.
+func (c *realCluster) expectClientTLS(ca string) {
+	c.t.Helper()
+	db, err := c.nodes[sqlID].Engine.(*sqlNode).DB()
+	must(c.t, err)
+	_, err = db.ExecContext(c.t.Context(), "CREATE USER IF NOT EXISTS remote IDENTIFIED BY 'password'")
+	must(c.t, err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(ca))
+	login := func(verify *tls.Config) error {
+		config := mysql.NewConfig()
+		config.Net, config.Addr, config.User, config.Passwd = "tcp", c.nodes[sqlID].cfg.Address, "remote", "password"
+		config.TLS = verify
+		connector, err := mysql.NewConnector(config)
+		must(c.t, err)
+		client := sql.OpenDB(connector)
+		defer client.Close()
+		return client.PingContext(c.t.Context())
+	}
+	must(c.t, login(&tls.Config{RootCAs: roots}))
+	const insecureTransport = 3159
+	if e, ok := errors.AsType[*mysql.MySQLError](login(nil)); !ok || e.Number != insecureTransport {
+		c.t.Errorf("in plaintext: got %v, want error %d", e, insecureTransport)
+	}
 }

@@ -47,7 +47,7 @@ func newSQLNode(common *local.Service) *sqlNode {
 	s.holder = &sqlnode.Holder{Server: base}
 	s.keeper = &sqlnode.TriggerKeeper{Server: base, Holder: s.holder, Publisher: s.publisher}
 	s.exchange = &sqlnode.Exchange{Server: base, Holder: s.holder, Copier: s.copier, Keeper: s.keeper, Publisher: s.publisher}
-	s.Starter = &sqlnode.Starter{Server: base, Copier: s.copier}
+	s.Starter = &sqlnode.Starter{Server: base, Copier: s.copier, TLS: &sqlnode.ClientTLS{Server: base}}
 	s.accounts = &sqlnode.AccountCheck{Server: base}
 	s.reorganizer = &sqlnode.Reorganizer{Server: base}
 	s.Monitor = &sqlnode.Monitor{
@@ -74,7 +74,7 @@ func (s *sqlNode) Close() error {
 
 // Tend implements dbhooks.Tender.
 func (s *sqlNode) Tend(ctx context.Context) error {
-	return errors.Join(s.RenewCertificate(), s.Monitor.Tend(ctx))
+	return errors.Join(s.RenewCertificate(), s.Starter.TLS.Tend(ctx), s.Monitor.Tend(ctx))
 }
 
 func (s *sqlNode) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {

@@ -30,7 +30,7 @@ func openSQL(host string) *sql.DB {
 	config := mysql.NewConfig()
 	config.Net, config.Addr, config.DBName = "tcp", addressOf(host)+":3306", "shop"
 	config.User, config.Passwd, config.Logger = "app", "another password", &mysql.NopLogger{}
-	config.Timeout, config.InterpolateParams = 2*time.Second, true
+	config.Timeout, config.InterpolateParams, config.TLSConfig = 2*time.Second, true, "preferred"
 	connector, _ := mysql.NewConnector(config) // it fails only for invalid options
 	return sql.OpenDB(connector)
 }

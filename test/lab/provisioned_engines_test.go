@@ -296,6 +296,7 @@ func TestProvisionedNDB(t *testing.T) {
 	s.run(t, hostOf(s.awaitReplaced(t), "sql"), account)
 	config := mysql.NewConfig()
 	config.User, config.Passwd, config.Net, config.Addr = "app", "another password", "tcp", "ledger-all."+dnsZone+":3306"
+	config.TLSConfig = "preferred"
 	config.DialFunc = (&net.Dialer{Resolver: labResolver, Timeout: 4 * time.Second}).DialContext
 	connector, err := mysql.NewConnector(config)
 	if err != nil {

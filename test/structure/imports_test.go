@@ -113,7 +113,8 @@ var folders = []struct {
 		nd + "ndbinfo", nd + "product", nd + "sqlobjects", nd + "workdir", "internal/wait", "model",
 	}},
 	{nd + "sqlnode", []string{
-		"dbhooks", "dbhooks/handback", nd + "binaries", nd + "cluster", nd + "configini", nd + "local",
+		"dbhooks", "dbhooks/handback", "dbhooks/internal/servercert", "internal/dbca",
+		nd + "binaries", nd + "cluster", nd + "configini", nd + "local",
 		nd + "mgm", nd + "ndbinfo", nd + "option", nd + "product", nd + "sqlobjects", nd + "sqlrow",
 		nd + "workdir", "internal/wait", "model",
 	}},

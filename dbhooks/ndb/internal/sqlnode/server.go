@@ -66,6 +66,8 @@ func DriverConfig(address, user, password string) *mysql.Config {
 	config.Net, config.Addr, config.User, config.Passwd = "tcp", address, user, password
 	if address != "" && address[0] == '/' {
 		config.Net = "unix"
+	} else {
+		config.TLSConfig = "preferred" // the server may refuse plaintext
 	}
 	config.DialFunc = hostname.Dial
 	config.Logger = &mysql.NopLogger{} // the errors are returned as well

@@ -32,6 +32,7 @@ import (
 type Starter struct {
 	*Server
 	Copier *Copier
+	TLS    *ClientTLS
 }
 
 // keepsOwnOptions reports whether this is an adopted server that still reads its my.cnf. Clients
@@ -59,6 +60,7 @@ func (s *Starter) options(t *model.Topology, parameters map[string]string) []byt
 	if t != nil && t.ReplicatesByDefault {
 		defaults += "default-storage-engine=ndbcluster\n"
 	}
+	defaults += s.TLS.options(t)
 	if id := workdir.ReadNumber(s.Path(serverIDFile)); id != 0 {
 		defaults += fmt.Sprintf("server-id=%d\n", id)
 	}
@@ -97,6 +99,9 @@ func (s *Starter) Command(ctx context.Context, home string) (dbhooks.Command, er
 
 // prepareStart writes the files that a stopped server needs.
 func (s *Starter) prepareStart(ctx context.Context, v local.Snapshot, home string) error {
+	if err := s.TLS.require(v); err != nil {
+		return err
+	}
 	isNew := !workdir.Exists(s.DataDir())
 	if isNew {
 		if err := errors.Join(s.Copier.MarkIfNew(v), s.chooseServerID(v.Self.ID), s.WriteRecord(LocalTablesFile, "")); err != nil {
@@ -234,6 +239,7 @@ func (s *Starter) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 		return err
 	}
 	s.PlanOptions(p, s.options(v.Topology, v.Stored.Parameters))
+	s.TLS.planHandBack(v, p)
 	// Save the password: it may exist only in password_file, which purging Ferryman deletes.
 	p.Write(s.Path(local.StandaloneClient), fmt.Appendf(nil, "[client]\nuser=%s\npassword=%s\nsocket=%s\n",
 		option.QuoteOption(s.Username()), option.QuoteOption(s.Cfg.CurrentPassword()), option.QuoteOption(s.Socket())),
