@@ -31,7 +31,7 @@ func (n *node) newSecretsKeeper() *secrets.Rotator {
 		Exchange: &secrets.Exchange{
 			Name: n.cfg.Node.Name, State: n.group.State, Dial: n.dialForSecrets, Log: n.log,
 			Password:    func() (string, error) { return database.Password(db) },
-			DatabaseDir: db.DataDir, BackupsDir: n.cfg.Backups.SecretsDir,
+			DatabaseDir: db.DataDir, BackupsDir: n.cfg.Backups.SecretsDir, Needs: builtin.UsesRepository,
 		},
 		Self: n.group.Self, Request: n.requestAtLeader, Changed: n.statusChanged, Inherit: n.inheritCA,
 		IsCurrent: func(s model.State) bool { return n.caughtUp.Load() && n.trust.Trusts(s) },
@@ -41,7 +41,7 @@ func (n *node) newSecretsKeeper() *secrets.Rotator {
 			return svc
 		},
 	}
-	r := &secrets.Rotator{Keeper: keeper, Needs: builtin.UsesRepository, TestS3Key: n.testS3Key, Escrowed: n.escrowedPassword,
+	r := &secrets.Rotator{Keeper: keeper, TestS3Key: n.testS3Key, Escrowed: n.escrowedPassword,
 		SetPassword: func(password string) error { return database.SetPassword(db, password) }}
 	for _, svc := range n.services {
 		if e, ok := svc.Engine.(interface{ ActivatePassword(context.Context) error }); ok {

@@ -181,6 +181,7 @@ func TestNDBGuide(t *testing.T) {
 	s.load = startSQLLoad(t, "n1", "n4")
 	s.onEach(t, connect[1], "n1", "n4")
 	s.checkAccess(t)
+	s.enableBackups(t)
 	s.load.balanced.Store(true)
 
 	s.repackNextRelease(t)

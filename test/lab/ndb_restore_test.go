@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"ferryman/dbhooks"
 	"ferryman/internal/testing/s3test"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
@@ -29,6 +30,23 @@ func (s *ndbCluster) bootstrapWithBackups(t *testing.T) {
 	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
 		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
+}
+
+// enableBackups follows the advice of `ferryman review` on a host without a data node.
+func (s *ndbCluster) enableBackups(t *testing.T) {
+	t.Helper()
+	server := s3test.Start(t, clientsAddress)
+	s.put(t, "n1", map[string]string{"/root/s3-ca.pem": server.Secrets()[dbhooks.CAFile]})
+	enable := fmt.Sprintf("ferryman backups enable s3://%s --endpoint %s --region %s --path-style --yes",
+		s3test.Bucket, server.Endpoint, s3test.Region)
+	s.runBlock(t, "n1", fmt.Sprintf("AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s %s --ca-file /root/s3-ca.pem >/shared/key",
+		s3test.AccessKeyID, s3test.SecretAccessKey, enable))
+	s.runBlock(t, "n4", enable) // it is safe to repeat
+	s.onEach(t, "cmp /shared/key /etc/ferryman/backup/encryption-key", "n2", "n3")
+	s.onEach(t, "test ! -e /etc/ferryman/backup/encryption-key", "n1", "n4")
+	if b := s.currentReport(t).Backups; b == nil || b.Verified == nil {
+		t.Fatalf("no backup has been verified: %+v", b)
+	}
 }
 
 // backUp takes and verifies a backup, and returns its ID.

@@ -40,6 +40,8 @@ type Exchange struct {
 	Password func() (string, error)
 	// Dial returns the client of another member.
 	Dial func(name, address string) (rpc.SecretsExchanger, error)
+	// Needs reports whether a member needs the backups' secrets.
+	Needs func(model.Member) bool
 	// DatabaseDir has the CA's keys, and BackupsDir the backups' secrets.
 	DatabaseDir, BackupsDir string
 	Log                     *slog.Logger
@@ -65,14 +67,17 @@ func (e *Exchange) check(proof []byte, side, from string) error {
 	return err
 }
 
-// needsNoProof reports whether req only asks for the CA's key or the S3 key of a database with
-// roles. Its data hosts have no password, and any member that declares that role can be given the
-// data anyway.
+// needsNoProof reports whether req only concerns the CA's key or the backups' secrets of a database
+// with roles. Its data hosts have no password, and any member that declares that role can be given
+// the data anyway.
 func (e *Exchange) needsNoProof(req rpc.SecretsRequest) bool {
 	if req.Wanted.ID != "" {
 		return e.State().Topology != nil && req.Wanted.Secret == model.SecretS3Key && req.Authority == "" && len(req.Backups) == 0
 	}
-	return e.State().Topology.HasTLS() && req.Authority != "" && len(req.Backups) == 0
+	if req.Authority == "" {
+		return e.State().Topology != nil
+	}
+	return e.State().Topology.HasTLS() && len(req.Backups) == 0
 }
 
 // others returns the other members that run a database, sorted by name.
@@ -146,10 +151,10 @@ func (e *Exchange) fetchKey(ctx context.Context, ca dbca.Authority) error {
 	return failures
 }
 
-// ShareSecrets implements rpc.SecretsSharer. Nothing is stored until all hosts have proved that
-// they know the password.
+// ShareSecrets implements rpc.SecretsSharer. Nothing is stored until all hosts that need the
+// secrets have answered, and proved that they know the password if they have one.
 func (e *Exchange) ShareSecrets(ctx context.Context, secrets rpc.Secrets) error {
-	others := e.others()
+	others := slices.DeleteFunc(e.others(), func(m model.Member) bool { return !e.Needs(m) })
 	toAll := func(req rpc.SecretsRequest) error {
 		for _, m := range others {
 			if _, err := e.call(ctx, m, req); err != nil {
@@ -170,7 +175,11 @@ func (e *Exchange) ShareSecrets(ctx context.Context, secrets rpc.Secrets) error 
 
 // store writes secrets of the backups, but replaces none that the cluster uses. A replaced
 // encryption key is kept, because it may be the only one that decrypts some backups.
+// A host that takes no backups stores nothing.
 func (e *Exchange) store(all []rpc.BackupSecret) error {
+	if self, _ := e.State().Member(e.Name); e.State().Topology != nil && !e.Needs(self) {
+		return nil
+	}
 	for _, s := range all {
 		if s.Set != "" || !slices.Contains(dbhooks.SecretFiles(), s.Name) {
 			return fmt.Errorf("%w: %.100q is not a secret of the backups", model.ErrInvalid, s.Set+"/"+s.Name)

@@ -32,8 +32,6 @@ const (
 // itself. The primary changes the role's password last, so that any replica can take over.
 type Rotator struct {
 	*Keeper
-	// Needs reports whether a member needs the S3 key.
-	Needs       func(model.Member) bool
 	SetPassword func(string) error
 	// Activate makes the local primary accept the password. It is nil if the engine cannot.
 	Activate func(context.Context) error

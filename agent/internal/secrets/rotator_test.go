@@ -34,7 +34,7 @@ func newRotating(t *testing.T) *rotating {
 			}
 			return link{name, c.nodes[to]}, nil
 		}
-		c.rotators[name] = &Rotator{Keeper: k, Needs: func(model.Member) bool { return true },
+		c.rotators[name] = &Rotator{Keeper: k,
 			SetPassword: func(password string) error { c.passwords[name] = password; return nil },
 			Activate:    func(context.Context) error { c.role = c.passwords[name]; return nil },
 			TestS3Key: func(_ context.Context, dir string) error {

@@ -56,6 +56,7 @@ func newCluster(t *testing.T) *cluster {
 			Exchange: &Exchange{Name: name, DatabaseDir: t.TempDir(), BackupsDir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
 				State:    func() model.State { return c.state },
 				Password: func() (string, error) { return c.passwords[name], nil },
+				Needs:    func(model.Member) bool { return true },
 				Dial:     func(to, _ string) (rpc.SecretsExchanger, error) { return link{name, c.nodes[to]}, nil },
 			}}
 	}
@@ -224,6 +225,34 @@ func TestShareSecrets(t *testing.T) {
 	}
 	c.state.Backups, c.state.Accepted.Document.Backups = &model.BackupState{}, &model.BackupPolicy{}
 	share(dbhooks.EncryptionKeyFile, "c", "in use", "b,b,b,,")
+}
+
+func TestOnlyDataHostsGetTheSecretsOfADatabaseWithRoles(t *testing.T) {
+	c := newCluster(t)
+	c.state.Topology = &model.Topology{}
+	for _, n := range c.nodes {
+		n.Needs = func(m model.Member) bool { return m.Name == "n2" || m.Name == "w" }
+		n.Password = func() (string, error) { return "", errors.New("there is no password_file") }
+	}
+	share := func(from, key string) error {
+		return c.nodes[from].ShareSecrets(t.Context(), rpc.Secrets{
+			Backups: []rpc.BackupSecret{{Name: dbhooks.EncryptionKeyFile, Content: []byte(key)}}})
+	}
+	if err := share("n1", "a"); err != nil {
+		t.Fatal(err)
+	}
+	if err := share("w", "b"); !errors.Is(err, model.ErrRefused) {
+		t.Errorf("the witness got %v", err)
+	}
+	c.state.Backups, c.state.Accepted.Document.Backups = &model.BackupState{}, &model.BackupPolicy{}
+	if err := share("n3", "c"); err == nil || !strings.Contains(err.Error(), "in use") {
+		t.Errorf("replacing the key: got %v", err)
+	}
+	for name, want := range map[string]string{"n1": "", "n2": "a", "n3": "", "w": ""} {
+		if got, _ := os.ReadFile(filepath.Join(c.nodes[name].BackupsDir, dbhooks.EncryptionKeyFile)); string(got) != want {
+			t.Errorf("%s has the key %q, want %q", name, got, want)
+		}
+	}
 }
 
 func TestRotationWaitsForTheRestartOfEachService(t *testing.T) {

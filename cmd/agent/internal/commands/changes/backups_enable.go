@@ -96,9 +96,12 @@ func parseRepository(location string, s3 model.S3Repository) (model.Repository, 
 
 func (b *backupsEnabler) enable() error {
 	accepted := b.before.State.Accepted
-	if accepted == nil || b.before.State.Topology != nil && accepted.Document.Backups == nil || b.before.State.Standby != nil {
+	if accepted == nil || b.before.State.Standby != nil {
 		return fmt.Errorf("%w: this command needs a cluster with a desired state and its own primary; follow "+
 			"docs/backups/schedules.md instead", model.ErrRefused)
+	}
+	if len(accepted.Document.Database.Roles) > 0 && b.before.State.Topology == nil {
+		return fmt.Errorf("%w: the database does not exist yet; wait until `ferryman status` shows its nodes", model.ErrRefused)
 	}
 	old := accepted.Document.Backups
 	if old != nil && (old.Repository.String() != b.repository.String() || old.Repository.Secrets != "" || old.Repository.Unencrypted) {

@@ -259,17 +259,20 @@ func (p *planner) addPassword() error {
 // addBackupDirs prepares the host for `ferryman backups enable`. It changes no existing directory.
 func (p *planner) addBackupDirs() error {
 	const create = `for dir; do [ -e "$dir" ] || install -d -o "$0" -m 700 -- "$dir" || exit; done`
-	if len(p.Services) > 0 && len(p.Engine.Roles) == 0 {
+	if p.takesBackups() {
 		p.add(p.run("", "", "sh", "-c", create, p.User(), p.Base.Backups.SecretsDir),
 			"create %s for user %s, unless it exists", p.Base.Backups.SecretsDir, p.User())
 	}
 	return nil
 }
 
+func (p *planner) takesBackups() bool {
+	return slices.ContainsFunc(p.Services, func(s engine.Installation) bool { return p.Engine.UsesRepository(s.Tier) })
+}
+
 func (p *planner) addBackupSecrets() error {
 	in, dir := p.Invitation, p.Base.Backups.SecretsDir
-	backsUp := slices.ContainsFunc(p.Services, func(s engine.Installation) bool { return p.Engine.UsesRepository(s.Tier) })
-	if !backsUp || p.BackupSecrets == nil && (in == nil || !in.HasSecrets) {
+	if !p.takesBackups() || p.BackupSecrets == nil && (in == nil || !in.HasSecrets) {
 		return nil
 	}
 	files := map[string][]byte{}
