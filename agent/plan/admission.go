@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"ferryman/agent/plan/internal/disruption"
@@ -26,6 +27,10 @@ func affectedLane(st model.Step) lane {
 	st.Service, _ = disruption.Stops(st)
 	return laneOf(st)
 }
+
+// exclusiveOps must not overlap anywhere in the cluster. A backup that begins late in the
+// reorganization of a table stops all of NDB's data nodes.
+var exclusiveOps = map[model.Op]model.Op{model.OpBackupCreate: model.OpRedistribute, model.OpRedistribute: model.OpBackupCreate}
 
 // admission is the one place where rules compete: for lanes, for the single change that the Raft
 // configuration allows at a time, and for the disruption budget.
@@ -121,6 +126,9 @@ func (a *admission) admitStep(st model.Step) *model.Wait {
 		return nil
 	} else if op != "" && (op != model.OpUpkeepStop || st.Op != model.OpFence) {
 		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, op)
+	}
+	if other := exclusiveOps[st.Op]; other != "" && slices.Contains(slices.Collect(maps.Values(a.busy)), other) {
+		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, other)
 	}
 	if st.Op.Reconfigures() && a.raftChange != "" {
 		return wait("busy", st.Node,

@@ -46,8 +46,15 @@ func TestRedistributionIsRetriedOnlyIfSafe(t *testing.T) {
 		"data node restarts before the failure do not clear it":        {change: func(x *sit) { fail(restart(x, "n1", "n2", "n3", "n4")) }, wait: stop},
 		"a restart of only some data nodes does not clear the failure": {change: func(x *sit) { restart(fail(x), "n1", "n2", "n3") }, wait: stop},
 		"a restart of all data nodes allows a retry":                   {change: func(x *sit) { restart(fail(x), "n1", "n2", "n3", "n4") }, want: retry},
-		"an operator's pause delays the redistribution":                {change: pause, wait: "`ferryman rollout resume`"},
-		"a pause in the desired state delays the redistribution":       {change: func(x *sit) { x.s.Accepted.Document.Paused = true }, wait: "`paused: true`"},
+		"a backup delays the redistribution": {
+			change: func(x *sit) {
+				x.open(model.OpBackupCreate, "n1", backupArgs)
+				x.view("n1", func(v *model.NodeView) { v.Status.Running = []uint64{x.s.LastStep} })
+			},
+			wait: "waiting for operation backup-create",
+		},
+		"an operator's pause delays the redistribution":          {change: pause, wait: "`ferryman rollout resume`"},
+		"a pause in the desired state delays the redistribution": {change: func(x *sit) { x.s.Accepted.Document.Paused = true }, wait: "`paused: true`"},
 	} {
 		x := running(t).service("n6", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpRedistribute} })
 		x.s.Topology.Services[2].Stage, x.s.Topology.Services[3].Stage = model.StageRedistributing, model.StageRedistributing
