@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"ferryman/model"
 )
@@ -47,6 +48,9 @@ type ClusterInfo struct {
 	ID       int             `json:"id,omitempty"`
 	// Wave holds the node IDs that a rollout is restarting together, if there are several.
 	Wave []int `json:"wave,omitempty"`
+	// NextVersion is the version to which a rollout is updating this service of an engine with
+	// roles. A rollback has no preflight, so only a stop can refuse that version.
+	NextVersion string `json:"nextVersion,omitempty"`
 	// Backups is the repository to which the cluster writes, or nil.
 	Backups *Repository `json:"backups,omitempty"`
 	// SecondBackups is the second repository to which the cluster writes, or nil. A standby cluster
@@ -60,6 +64,8 @@ type ClusterInfo struct {
 	// Incomplete reports that a restore is loading data into the running servers, or has failed in
 	// the middle. Clients should be kept away.
 	Incomplete bool `json:"incomplete,omitempty"`
+	// Restored is when the last restore into the running servers was completed.
+	Restored time.Time `json:"restored,omitzero"`
 	// RestoreNeeds is the RestorePoint.Needs of a copy that is about to replace the cluster's data.
 	RestoreNeeds string `json:"restoreNeeds,omitempty"`
 	// Paused reports that an operator manages the database by hand.

@@ -111,6 +111,10 @@ type BackupProgress struct {
 // FormatProofs is the first state format that has BackupState.NeedsProof.
 const FormatProofs = 5
 
+// FormatRonDB is the first state format that treats RonDB like NDB: its backups need no proof, and
+// a new cluster gets Topology.TLS.
+const FormatRonDB = 8
+
 // BackupState is what the cluster remembers of one repository. It outlasts the step history, and
 // starts afresh when the repository changes. Its times are those of the leader.
 type BackupState struct {
@@ -120,7 +124,8 @@ type BackupState struct {
 	// Archiving reports that the database's Target has ParameterArchive.
 	Archiving bool `json:"archiving,omitempty"`
 	// NeedsProof reports that the engine's backups have never been tested with the real database,
-	// so that only a verification in this cluster shows that they can be restored.
+	// so that only a verification in this cluster shows that they can be restored. From FormatRonDB
+	// on, the next desired state clears it.
 	NeedsProof bool `json:"needsProof,omitempty"`
 	// Catalog is the newest part of the repository's content, as read at Listed.
 	Catalog Catalog   `json:"catalog,omitzero"`

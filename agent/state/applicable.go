@@ -52,6 +52,12 @@ func CheckApplicable(s model.State, v model.View, next model.Document) error {
 			errs = append(errs, engine.CheckParameter("", name, db.Parameters[name]))
 		}
 	}
+	if engine.CheckRoles != nil {
+		known := fmt.Sprint(engine.CheckRoles(s, was))
+		errs = append(errs, slices.DeleteFunc(engine.CheckRoles(s, db), func(err error) bool {
+			return strings.Contains(known, err.Error())
+		})...)
+	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
 	}

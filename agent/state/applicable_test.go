@@ -15,6 +15,7 @@ func TestInapplicableKeysAreRefusedUnlessStored(t *testing.T) {
 		{Engine: "redis", Parameters: map[string]string{"port": "1"}},
 		{Engine: "postgresql", Parameters: map[string]string{"port": "1"}},
 		{Engine: "postgresql", Roles: map[string]model.RoleSpec{"data": {Count: 2}}},
+		{Engine: "rondb", Version: "26.02.19", Roles: map[string]model.RoleSpec{"rest": {Count: 1}}},
 		{Durability: model.DurabilityPreferred},
 	} {
 		var v model.View

@@ -104,8 +104,9 @@ func TestUnprovenBackupsExpireOnlyWithConsent(t *testing.T) {
 		}
 		return accept(d)
 	}
-	older := up
-	older.Format = model.FormatOperations
+	older, current := up, up
+	older.Format, up.Format = model.FormatOperations, model.FormatRonDB-1
+	current = apply(t, current, unverified(false))
 	unproven, agreed := apply(t, up, unverified(false)), apply(t, up, unverified(true))
 	proven := succeeded(t, unproven, model.OpBackupVerify)
 	damaged := failedWith(t, proven, model.OpBackupVerify, model.BackupResult{Backup: "b1", Damaged: true})
@@ -114,6 +115,7 @@ func TestUnprovenBackupsExpireOnlyWithConsent(t *testing.T) {
 	args.Second, args.Repository = true, unproven.SecondBackups.Repository
 	try(t, []row{
 		{"an older leader would not know the rule", older, unverified(false), "older agent"},
+		{"like NDB's in the current format", current, backupStep(current, model.OpBackupExpire, "n2", ""), ""},
 		{"without a test restore", unproven, first, "were not removed"},
 		{"after a test restore", proven, first, ""},
 		{"after a test restore from the other repository", proven, second, "were not removed"},

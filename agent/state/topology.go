@@ -60,7 +60,7 @@ func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 		next.ReplicatesByDefault = true
 		if a := tx.State.Accepted; a != nil {
 			secures := builtin.Resolve(a.Document.Database.Engine).SecuresNodes
-			next.TLS = secures != nil && secures(a.Document.Database)
+			next.TLS = secures != nil && secures(a.Document.Database, tx.State.Format)
 			next.SecuresClients = secures != nil && tx.State.Format >= model.FormatDefaultTLS && a.Document.CreatesWithTLS()
 		}
 	}

@@ -289,8 +289,8 @@ backups:
   retention: 14d
   # Interval between test restores of the newest backup, or never.
   verifyEvery: 7d
-  # For RonDB with verifyEvery: never. Removes old backups from both repositories even though
-  # no test restore has passed in this cluster.
+  # Only for RonDB with verifyEvery: never, while an agent is older than 0.8.0. Removes old backups
+  # even though no test restore has passed in this cluster.
   expireUnproven: false
   # If set, a rollout of another database version first takes a backup unless the newest
   # one is at most this old.

@@ -40,8 +40,8 @@ type Descriptor struct {
 	// ArchivesLog is set if the engine needs model.ParameterArchive while backups are
 	// configured. The replicated state machine reads it, as it does ApplyDelay.
 	ArchivesLog bool
-	// BackupsNeedProof sets model.BackupState.NeedsProof. The replicated state machine reads it, as
-	// it does ApplyDelay.
+	// BackupsNeedProof sets model.BackupState.NeedsProof before model.FormatRonDB. The replicated
+	// state machine reads it, as it does ApplyDelay.
 	BackupsNeedProof bool
 	// BackupRole is the only role whose hosts use the backup repository, if the engine has roles.
 	BackupRole string
@@ -63,7 +63,7 @@ type Descriptor struct {
 	TLSOnly bool
 	// SecuresNodes reports whether a new database gets model.Topology.TLS. The replicated state
 	// machine reads it, as it does ApplyDelay.
-	SecuresNodes func(model.Database) bool
+	SecuresNodes func(db model.Database, format uint32) bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 
@@ -74,6 +74,9 @@ type Descriptor struct {
 	CheckParameter func(role, name, value string) error
 	// CheckRole rejects a role whose count and parameters conflict. It must not access the host.
 	CheckRole func(role string, spec model.RoleSpec) error
+	// CheckRoles rejects roles that cannot work in the cluster s, or are unsafe without consent.
+	// The state is empty for a new cluster. It must not access the host.
+	CheckRoles func(s model.State, next model.Database) []error
 	// CheckSynchronous rejects a parameter that conflicts with synchronous replication. It is nil
 	// if the engine cannot apply database.durability.
 	CheckSynchronous func(name, value string) error

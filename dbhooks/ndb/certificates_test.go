@@ -110,8 +110,15 @@ func TestWhichNewClustersGetCertificates(t *testing.T) {
 		"the operator's own choice": {version: "9.7.2", data: model.RoleSpec{Parameters: &map[string]string{"requiretls": "false"}}},
 	} {
 		db := model.Database{Version: tt.version, Roles: map[string]model.RoleSpec{RoleManagement: {}, RoleData: tt.data}}
-		if got := Descriptor().SecuresNodes(db); got != tt.want || RonDBDescriptor().SecuresNodes(db) {
+		if got := Descriptor().SecuresNodes(db, model.FormatSafeDefaults); got != tt.want {
 			t.Errorf("%s: got %t", name, got)
+		}
+	}
+	for version, want := range map[string]bool{"22.10.19": false, "24.10.0": true, "26.02.19": true} {
+		db := model.Database{Version: version, Roles: map[string]model.RoleSpec{RoleManagement: {}, RoleData: {}}}
+		secures := RonDBDescriptor().SecuresNodes
+		if secures(db, model.FormatRonDB) != want || secures(db, model.FormatRonDB-1) {
+			t.Errorf("RonDB %s: want %t, and false in the formats of earlier releases", version, want)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -92,7 +93,9 @@ func (d *dataNode) Do(ctx context.Context, op model.Op, args model.Args) (model.
 		if v, err := d.Snapshot(); err == nil && v.Self.ID == 0 && !v.Running() {
 			return d.host.CheckSpare(ctx, v, args)
 		}
-		return d.Preflight(ctx, d, args, d.host.Check, nil)
+		return d.Preflight(ctx, d, args, func(ctx context.Context, v local.Snapshot, home string, parameters map[string]string) error {
+			return cmp.Or(d.host.Check(ctx, v, home, parameters), d.CheckTTL(ctx, v, args.Version))
+		}, nil)
 	case model.OpVerify:
 		return model.Result{}, d.configurer.Verify(ctx)
 	case model.OpClone:

@@ -42,7 +42,8 @@ func describe(p product.Product) engine.Descriptor {
 		Roles:            p.Roles(),
 		CheckParameter:   checkParameter,
 		CheckRole:        option.CheckRole,
-		SecuresNodes:     func(db model.Database) bool { return securesNodes(p, db) },
+		CheckRoles:       func(s model.State, next model.Database) []error { return checkRESTRole(p, s, next) },
+		SecuresNodes:     func(db model.Database, format uint32) bool { return securesNodes(p, db, format) },
 		BackupsNeedProof: p.RonDB,
 		BackupRole:       RoleData,
 		Installed:        func(string) []engine.Installation { return installations(p) },
@@ -56,16 +57,19 @@ func describe(p product.Product) engine.Descriptor {
 }
 
 // securesNodes reports whether all roles of a new cluster run a release that has TLS, and the
-// parameters leave TLS to Ferryman. RonDB's REST server could not take part.
-func securesNodes(p product.Product, db model.Database) bool {
-	const firstWithTLS = "8.3.0"
+// parameters leave TLS to Ferryman.
+func securesNodes(p product.Product, db model.Database, format uint32) bool {
+	firstWithTLS := "8.3.0"
+	if p.RonDB {
+		firstWithTLS = "24.10.0"
+	}
 	for role := range db.Roles {
 		_, chosen := configini.Params(model.ParametersOf(db.Target().Parameters, role)).Get(option.RequireTLS)
 		if chosen || product.CompareVersions(db.Target().For(role).Version, firstWithTLS) < 0 {
 			return false
 		}
 	}
-	return !p.RonDB
+	return !p.RonDB || format >= model.FormatRonDB
 }
 
 // logFiles returns a management node's cluster log and a data node's error log. Everything else is

@@ -42,6 +42,7 @@ type realCluster struct {
 	releases   []string
 	topology   model.Topology
 	tls        *dbhooks.ManagedTLS
+	restored   time.Time
 	parameters map[string]string
 	nodes      map[int]*realNode
 	hosts      int
@@ -81,11 +82,16 @@ func newEmptyCluster(t *testing.T) *realCluster {
 	if len(bins) != 2 {
 		t.Fatalf("%s holds %d releases instead of two", root, len(bins))
 	}
+	return newClusterOf(t, filepath.Dir(bins[0]), filepath.Dir(bins[1]))
+}
+
+// newClusterOf returns a cluster without nodes, which will run the first of the releases.
+func newClusterOf(t *testing.T, releases ...string) *realCluster {
 	dir, err := os.MkdirTemp("", "ndb") // t.TempDir can be too long for a Unix socket
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 	c := &realCluster{
-		t: t, product: product.NDB, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
+		t: t, product: product.NDB, dir: dir, releases: releases,
 		topology: model.Topology{Roles: product.NDB.Roles(), Replicas: 2}, nodes: map[int]*realNode{},
 		parameters: map[string]string{
 			"data/DataMemory": "40M", "data/SharedGlobalMemory": "20M", "data/DiskPageBufferMemory": "4M",
@@ -98,7 +104,7 @@ func newEmptyCluster(t *testing.T) *realCluster {
 			"sql/performance_schema": "OFF", "sql/skip_log_bin": "ON", "sql/ndb_index_stat_enable": "OFF",
 		},
 	}
-	version, err := binaries.Run(t.Context(), filepath.Join(bins[0], "ndb_mgmd"), "--no-defaults", "--version")
+	version, err := binaries.Run(t.Context(), filepath.Join(releases[0], "bin/ndb_mgmd"), "--no-defaults", "--version")
 	if must(t, err); strings.Contains(version, "RonDB") { // as given to scripts/ndb-check
 		c.product, c.topology.Roles = product.RonDB, product.RonDB.Roles()
 		maps.Copy(c.parameters, params{
@@ -125,7 +131,7 @@ func (c *realCluster) change(f func()) {
 	f()
 	slices.SortFunc(c.topology.Services, func(a, b model.Placement) int { return a.ID - b.ID })
 	for id, n := range c.nodes {
-		must(c.t, dbhooks.WriteClusterInfo(n.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: id, TLS: c.tls}))
+		must(c.t, dbhooks.WriteClusterInfo(n.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: id, TLS: c.tls, Restored: c.restored}))
 	}
 }
 

@@ -183,13 +183,7 @@ func TestRealRestore(t *testing.T) {
 	}
 
 	c.step("the tables can be dropped after the foreign keys were created")
-	l, err := d.Restorer.NewLoad(ctx, job)
-	must(t, err)
-	files, err := backup.ReadBackup(job.Dir)
-	must(t, err)
-	objects, err := l.Dictionary(ctx)
-	must(t, err)
-	must(t, l.Drop(ctx, files, objects))
+	c.dropTables(job)
 
 	c.step("an existing tablespace is reused, and a verification creates none")
 	c.exec("DROP DATABASE shop", "CREATE DATABASE shop",
@@ -222,6 +216,18 @@ func TestRealRestore(t *testing.T) {
 	if _, err := c.db().Exec("INSERT INTO shop.orders VALUES (6, 2, 'e')"); err == nil || after != "a,b,c,d" {
 		t.Errorf("got the audited orders %q, and %v for a duplicate key", after, err)
 	}
+}
+
+// dropTables drops the tables of a backup without an SQL node.
+func (c *realCluster) dropTables(job dbhooks.BackupJob) {
+	c.t.Helper()
+	l, err := c.nodes[1].Engine.(*dataNode).Restorer.NewLoad(c.t.Context(), job)
+	must(c.t, err)
+	files, err := backup.ReadBackup(job.Dir)
+	must(c.t, err)
+	objects, err := l.Dictionary(c.t.Context())
+	must(c.t, err)
+	must(c.t, l.Drop(c.t.Context(), files, objects))
 }
 
 // restoreOneTable runs the manual's commands on a downloaded backup.

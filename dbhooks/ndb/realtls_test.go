@@ -179,7 +179,7 @@ func (c *realCluster) shareKey(ca string) {
 func TestRealManagedTLS(t *testing.T) {
 	c := newEmptyCluster(t)
 	if c.product.RonDB {
-		return // it gets no certificates
+		return // it moves nodes differently; see TestGivenRonDB
 	}
 	c.topology.TLS, c.topology.SecuresClients = true, true
 	ids := []int{49, 1, 2, sqlID}

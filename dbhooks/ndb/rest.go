@@ -85,7 +85,7 @@ func (r *restServer) Status(ctx context.Context) (model.Instance, error) {
 	if err != nil {
 		return model.Instance{}, err
 	}
-	in := model.Instance{PID: v.Process.PID}
+	in := model.Instance{PID: v.Process.PID, TLS: r.Certs.Status(v)}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.Cfg.Address+"/0.1.0/health", nil)
 	if err != nil {
 		return in, err
@@ -99,6 +99,9 @@ func (r *restServer) Status(ctx context.Context) (model.Instance, error) {
 	in.Running, in.Version, in.Membership = true, cmp.Or(v.Launch.Version, "unknown"), r.Membership(v)
 	if !choosesAuthentication(v.Launch.Parameters) && v.Launch.Version != "" {
 		in.Warnings = append(in.Warnings, restAuthenticationWarning)
+	}
+	if exposesRondis(v.Launch.Parameters) {
+		in.Advice = append(in.Advice, rondisWarning)
 	}
 	// A server that is not connected answers 200 with the body 0, or 503 in newer releases.
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, 16))
@@ -115,6 +118,9 @@ func (r *restServer) Status(ctx context.Context) (model.Instance, error) {
 	return in, nil
 }
 
+// Tend implements dbhooks.Tender. A rotation of the database CA waits for every service.
+func (r *restServer) Tend(context.Context) error { return r.RenewCertificate() }
+
 func (r *restServer) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	v, err := r.StartSnapshot()
 	if err == nil && !v.Running() {
@@ -127,6 +133,9 @@ func (r *restServer) Command(ctx context.Context, home string) (dbhooks.Command,
 }
 
 func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snapshot, parameters map[string]string) error {
+	if requiresTLS(v.Topology, parameters) {
+		return errRESTLacksTLS
+	}
 	addrs := v.ManagementAddrs()
 	if len(addrs) == 0 {
 		return errors.New("the cluster has no management node")
@@ -139,16 +148,25 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snaps
 	if err != nil {
 		return err
 	}
-	values := map[string]any{
+	root, err := restConfig(parameters, map[string]any{
 		"REST.ServerIP": host, "REST.ServerPort": port,
 		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHost, "Port": mgmPort}},
 		"RonDB.NodeIDs": []int{v.Self.ID}, "RonDB.ConnectionPoolSize": 1,
+	})
+	if err != nil {
+		return err
 	}
+	return r.WriteRecord(name, root)
+}
+
+// restConfig adds the role's parameters to values, and nests all of them by their paths.
+func restConfig(parameters map[string]string, values map[string]any) (map[string]any, error) {
 	for key, text := range model.ParametersOf(parameters, product.RoleREST) {
 		if values[key] = text; json.Valid([]byte(text)) {
 			values[key] = json.RawMessage(text)
 		}
 	}
+	delete(values, rondisConsent)
 	root := map[string]any{}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		path, section := strings.Split(key, "."), root
@@ -158,13 +176,13 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snaps
 			}
 			var ok bool
 			if section, ok = section[part].(map[string]any); !ok {
-				return fmt.Errorf("%w: parameter %s cannot be set, because its parent key %s already "+
+				return nil, fmt.Errorf("%w: parameter %s cannot be set, because its parent key %s already "+
 					"has a value", model.ErrInvalid, key, part)
 			}
 		}
 		section[path[len(path)-1]] = values[key]
 	}
-	return r.WriteRecord(name, root)
+	return root, nil
 }
 
 func (r *restServer) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {

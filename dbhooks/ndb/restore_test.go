@@ -1,8 +1,10 @@
 package ndb
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +16,8 @@ import (
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
 	"ferryman/dbhooks/ndb/internal/ndbinfo"
 	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/model"
 )
 
@@ -23,6 +27,7 @@ var fakeTools = map[string]string{
 	"ndb_show_tables": "cat system tables",
 	"ndb_drop_table":  "echo drop >>log; : >tables",
 	"ndb_restore": `case "$*" in
+*--rewrite-database*) echo objects >>log; [ ! -e unreadable ] || { cat objects >>tables; exit 1; } ;;
 *--restore-meta*) echo schema >>log; cp loaded tables ;;
 *--restore-data*) echo rows >>log; [ ! -e full ] || { echo "827: Out of memory" >&2; exit 1; } ;;
 *--rebuild-indexes*) echo indexes >>log ;;
@@ -49,7 +54,15 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 		final       bool // the error ends the restore
 		stillSingle bool
 	}{
-		"an empty cluster": {prepare: func(*fakeCluster) {}, log: "schema rows rows indexes"},
+		"an empty cluster": {prepare: func(*fakeCluster) {}, log: "schema rows rows indexes objects"},
+		"definitions that cannot be loaded": {
+			prepare: func(c *fakeCluster) {
+				c.create("unreadable", "")
+				c.create("objects", tableLine("UserTable", sqlobjects.RestoredDatabase, sqlobjects.TableName))
+				c.create("release/bin/ndb_drop_table", fmt.Sprintf("#!/bin/sh\necho \"drop $*\" | grep -o 'drop\\|shop' >>'%s'\n", c.Path("log")))
+			},
+			log: "schema rows rows indexes objects drop",
+		},
 		"a cluster with a table": {
 			prepare: func(c *fakeCluster) { c.create("tables", orders) }, err: "shop.orders", final: true,
 		},
@@ -74,7 +87,7 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 		},
 		"an interrupted load": {
 			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadRunning, mgm.SingleUser) },
-			log:     "drop schema rows rows indexes",
+			log:     "drop schema rows rows indexes objects",
 		},
 		"an interrupted load that clients could use": {
 			prepare: func(c *fakeCluster) { interrupted(c, backup.LoadRunning, mgm.Started) },
@@ -98,7 +111,7 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 				job := dbhooks.BackupJob{Restore: 5, Dir: c.Path("backup"), Home: c.Path("release")}
 				must(c.t, c.engine.(*dataNode).BeforeDownload(c.t.Context(), job))
 			},
-			log: "schema rows rows indexes",
+			log: "schema rows rows indexes objects",
 		},
 		"an interruption after the load": {prepare: func(c *fakeCluster) { interrupted(c, backup.LoadLeaving, mgm.SingleUser) }},
 	} {
@@ -128,11 +141,34 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 				t.Errorf("%s, attempt %d: ran %q with error %v; want %q and %q", name, attempt, got, err, tt.log, tt.err)
 			}
 		}
+		if warnings := c.status().Warnings; strings.Contains(fmt.Sprint(warnings), "only the tables") != workdir.Exists(c.Path("unreadable")) {
+			t.Errorf("%s: got the warnings %q", name, warnings)
+		}
 		c.server.Update(func(s *fake.State) {
 			if slices.ContainsFunc(s.Nodes, func(n mgm.Node) bool { return n.State == mgm.SingleUser }) != tt.stillSingle {
 				t.Errorf("%s: the nodes are left as %+v", name, s.Nodes)
 			}
 		})
+	}
+}
+
+// readyDataNode returns the stream of a data node that is ready for a backup, but sends no files.
+func readyDataNode(context.Context, string) (io.ReadWriteCloser, error) {
+	return struct {
+		io.ReadCloser
+		io.Writer
+	}{io.NopCloser(strings.NewReader("\x00")), io.Discard}, nil
+}
+
+func TestNoBackupBeginsDuringASchemaChange(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, product.NDB, 1)
+	c.tables["operations"] = "node_id\ttableid\top\n1\t2\t3\n"
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	_, err := c.engine.(*dataNode).CreateSnapshot(ctx, dbhooks.BackupJob{Dial: readyDataNode, Progress: func(model.Work) { cancel() }}, nil)
+	if !errors.Is(err, context.Canceled) || strings.Contains(err.Error(), "failed") || c.sent("start backup") > 0 {
+		t.Errorf("got %v after %d requests for a backup", err, c.sent("start backup"))
 	}
 }
 

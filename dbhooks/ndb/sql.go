@@ -46,14 +46,17 @@ func newSQLNode(common *local.Service) *sqlNode {
 	s.copier = &sqlnode.Copier{Server: base, Publisher: s.publisher}
 	s.holder = &sqlnode.Holder{Server: base}
 	s.keeper = &sqlnode.TriggerKeeper{Server: base, Holder: s.holder, Publisher: s.publisher}
-	s.exchange = &sqlnode.Exchange{Server: base, Holder: s.holder, Copier: s.copier, Keeper: s.keeper, Publisher: s.publisher}
+	recreator := &sqlnode.Recreator{Server: base, Publisher: s.publisher}
+	s.exchange = &sqlnode.Exchange{
+		Server: base, Holder: s.holder, Copier: s.copier, Keeper: s.keeper, Publisher: s.publisher, Recreator: recreator,
+	}
 	s.Starter = &sqlnode.Starter{Server: base, Copier: s.copier, TLS: &sqlnode.ClientTLS{Server: base}}
 	s.accounts = &sqlnode.AccountCheck{Server: base}
 	s.reorganizer = &sqlnode.Reorganizer{Server: base}
 	s.Monitor = &sqlnode.Monitor{
 		Server: base, Starter: s.Starter, Drainer: s.drainer, Reorganizer: s.reorganizer,
 		Copier: s.copier, Holder: s.holder, Keeper: s.keeper, Publisher: s.publisher,
-		Exchange: s.exchange, Tables: s.tables,
+		Exchange: s.exchange, Tables: s.tables, Recreator: recreator,
 	}
 	return s
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 )
@@ -28,6 +29,9 @@ func expand(stages []stage, tests []test, measured timings) (jobs []job) {
 		jobs = append(jobs, j)
 	}
 	for _, s := range stages {
+		if s.given != "" && os.Getenv(s.given) != "" {
+			s.tier = core
+		}
 		switch {
 		case s.split:
 			for _, t := range tests {

@@ -71,7 +71,7 @@ func run() error {
 		_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, 1)}, jobs)
 		return err
 	}
-	jobs := filter(s.all, func(j job) bool { return *allFlag || *listFlag || j.tier == core })
+	jobs := filter(s.all, func(j job) bool { return *allFlag && j.given == "" || *listFlag || j.tier == core })
 	_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, maxParallel)}, jobs)
 	return err
 }

@@ -34,7 +34,11 @@ func (r report) print(out io.Writer) error {
 	neverRun := slices.DeleteFunc(slices.Clone(all), func(o outcome) bool { return ran[o.id] })
 
 	for _, j := range r.deferred {
-		fmt.Fprintf(out, "deferred job: %s (%s)\n", j.name, j.tier)
+		why := j.tier.String()
+		if j.given != "" {
+			why = j.given + " is not set"
+		}
+		fmt.Fprintf(out, "deferred job: %s (%s)\n", j.name, why)
 	}
 	postponed := 0
 	for _, t := range r.expected {

@@ -30,6 +30,10 @@ type stage struct {
 	// more of them one changed file matches, the sooner CI runs the stage.
 	covers string
 
+	// given names a variable with the path of programs that cannot be installed. CI runs the stage
+	// as a core stage if it is set. The tier must be manual.
+	given string
+
 	// split makes each test a job of its own, with fresh hosts or servers.
 	split bool
 	// variants makes a job of each entry, which is the end of the job's name and its further needs.

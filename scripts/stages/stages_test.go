@@ -40,7 +40,7 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 	jobs, tests := realJobs(t)
 	for _, one := range tests {
 		runs := func(s stage) bool {
-			counts := s.tier == core || s.tier == rotating && !s.maySkip || benchmarkOrSoak.MatchString(one.name)
+			counts := s.tier == core || s.given != "" || s.tier == rotating && !s.maySkip || benchmarkOrSoak.MatchString(one.name)
 			return counts && s.includes(one)
 		}
 		if !slices.ContainsFunc(table, runs) {
@@ -108,6 +108,20 @@ func passing(jobs []job) (results []*result) {
 		results = append(results, &result{job: j})
 	}
 	return results
+}
+
+func TestCIRunsAStageWhoseProgramsAreGiven(t *testing.T) {
+	for path, want := range map[string]int{"": 0, "/opt/rondb": 1} {
+		t.Setenv("GIVEN_HOME", path)
+		all := expand([]stage{{name: "given", tier: manual, given: "GIVEN_HOME"}}, nil, nil)
+		if got := selectForCI(all, &history{}, nil); len(got) != want {
+			t.Errorf("with the path %q, CI runs %d jobs", path, len(got))
+		}
+		var out strings.Builder
+		if _ = (report{deferred: all}).print(&out); want == 0 && !strings.Contains(out.String(), "GIVEN_HOME is not set") {
+			t.Errorf("the report is %q", &out)
+		}
+	}
 }
 
 func TestEveryRotatingJobFitsBesideTheCore(t *testing.T) {

@@ -381,6 +381,7 @@ var table = []stage{
 	{name: "NDB protocol", covers: ndbCode + "mgm", packages: "./dbhooks/ndb/internal/mgm", needs: "ndb"},
 	{name: "NDB engine", covers: ndbCode + "^dbhooks/", suite: ndbEngine, split: true, tests: "Real.*",
 		needs: "ndb-restore apt=haproxy"},
+	{name: "RonDB", tier: manual, given: "RONDB_HOME", suite: ndbEngine, tests: "GivenRonDB.*", needs: "ndb-restore"},
 	{name: "NDB clusters", covers: ndbCode + agentCode, suite: e2eAsNobody, split: true, tests: "NDB.*", needs: "ndb apt=knot"},
 	{name: "NDB demo", covers: ndbCode + "demo|sandbox", script: "scripts/lab/demo ndb", needs: "ndb"},
 	{name: "NDB adoption on hosts", covers: ndbCode + hostCode, suite: ndbHosts(3), tests: "NDBAdoption", needs: "disks"},

@@ -19,12 +19,22 @@ func TestNDBLifecycle(t *testing.T) {
 	var backup string
 	runScenarios(t,
 		scenario{"access", s.checkAccess},
-		scenario{"backup", func(t *testing.T) { backup = s.backUp(t) }},
+		scenario{"backup", func(t *testing.T) {
+			harness.Slow.Until(t, "an agent has published the account of the guide", func() error {
+				if s.asRoot(t, "n1", "SHOW TABLES FROM mysql LIKE 'ferryman_sql_objects'") == "" ||
+					s.asRoot(t, "n1", "SELECT COUNT(*) FROM mysql.ferryman_sql_objects") != "2" {
+					return errors.New("the table lacks a row")
+				}
+				return nil
+			})
+			backup = s.backUp(t)
+		}},
 		scenario{"restore", func(t *testing.T) {
-			s.asRoot(t, "n1", "DROP DATABASE shop")
+			s.asRoot(t, "n1", "DROP DATABASE shop; DROP USER app")
 			s.ferryman(t, "n1", "restore --yes --to "+backup)
 			s.awaitRestore(t)
 			s.expectRows(t)
+			s.awaitRecreatedAccount(t) // the load logs in with it
 		}},
 	)
 	s.load = startSQLLoad(t, "n1", "n4") // a restore needs a cluster without tables

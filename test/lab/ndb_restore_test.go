@@ -69,6 +69,21 @@ func (s *ndbCluster) expectRows(t *testing.T) {
 	}
 }
 
+// awaitRecreatedAccount checks that a restore brings back the stored account of the guide.
+func (s *ndbCluster) awaitRecreatedAccount(t *testing.T) {
+	t.Helper()
+	harness.Slow.Until(t, "the account is distributed again, and the status names it", func() error {
+		const stored = "SELECT COUNT(*) FROM mysql.global_grants WHERE user = 'app' AND priv = 'NDB_STORED_USER'"
+		status := s.ferryman(t, "n1", "status || true")
+		if s.asRoot(t, "n4", stored) != "1" || !strings.Contains(status, "`app`@`%`") {
+			return errors.New(status)
+		}
+		return nil
+	})
+	t.Log(s.ferryman(t, "n1", "status || true"))
+	s.onEach(t, "rm /var/lib/ndb/sql/ferryman-recreation-notes.json", s.sqlHosts[:]...)
+}
+
 // TestNDBRestore follows docs/ndb/backups.md, with the packaged units.
 func TestNDBRestore(t *testing.T) {
 	s := newNDBCluster(t)

@@ -167,6 +167,14 @@ func fromState(s model.State, self model.NodeID, service string) dbhooks.Cluster
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
 	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()
+	if s.Topology != nil && s.Restore.In(model.RestoreComplete) {
+		info.Restored = s.Restore.Since
+	}
+	if s.Topology != nil && s.Rollout != nil {
+		if update := s.Rollout.Updates[self]; update.Part == model.PartDatabase && update.Service == service {
+			info.NextVersion = update.Goal.Target.For(placement.Role).Version
+		}
+	}
 	if r := s.Restore; r.In(model.RestoreReady) && r.Restored != nil {
 		info.RestoreNeeds = r.Restored.Needs
 	}

@@ -37,6 +37,24 @@ func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
 	}
 }
 
+func TestRolesLearnOfARollbackAndARestore(t *testing.T) {
+	t.Parallel()
+	ended := time.Unix(1e9, 0)
+	s := model.State{
+		Topology: &model.Topology{Services: []model.Placement{{ID: 1, Node: "a", Slot: "data", Role: "data"}}},
+		Restore:  &model.Restore{Phase: model.RestoreComplete, Since: ended},
+		Rollout: &model.Rollout{Updates: map[model.NodeID]model.NodeUpdate{"a": {Part: model.PartDatabase, Service: "data",
+			Goal: model.Goal{Target: model.Target{Version: "2", Versions: map[string]string{"data": "1"}}}}}},
+	}
+	if info := fromState(s, "a", "data"); info.NextVersion != "1" || info.Restored != ended {
+		t.Errorf("got %+v", info)
+	}
+	s.Restore.Phase = model.RestoreFailed
+	if info := fromState(s, "a", "sql"); info.NextVersion != "" || !info.Restored.IsZero() {
+		t.Errorf("got %+v for another service, after a failed restore", info)
+	}
+}
+
 func TestOnlyTheLeavingNodeIsReportedAsLeaving(t *testing.T) {
 	t.Parallel()
 	s := model.State{Members: map[model.NodeID]model.Member{

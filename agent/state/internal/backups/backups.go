@@ -96,7 +96,8 @@ func adaptBackups(tx *txn.Tx, before model.State, policy *model.BackupPolicy, se
 		b.Prepare.Requested = tx.State.LastStep + 1 // other secrets, for example, are checked at once
 	}
 	engine := builtin.Resolve(tx.State.Accepted.Document.Database.Engine)
-	b.Archiving, b.NeedsProof, b.Leftovers = engine.ArchivesLog, engine.BackupsNeedProof, nil
+	b.Archiving, b.Leftovers = engine.ArchivesLog, nil
+	b.NeedsProof = engine.BackupsNeedProof && tx.State.Format < model.FormatRonDB
 	// The new settings may have removed the cause of a failure.
 	b.Prepare.Failures, b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0, 0
 	return &b

@@ -25,6 +25,7 @@ import (
 	"ferryman/dbhooks/ndb/internal/datanode"
 	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/ndbinfo"
 	"ferryman/dbhooks/ndb/internal/workdir"
 	"ferryman/internal/wait"
 	"ferryman/model"
@@ -69,6 +70,10 @@ func (d *Creator) CreateSnapshot(
 		}
 		defer streams[node].Close()
 	}
+	d.awaitRecreation(ctx, job, v)
+	if err := d.awaitSchemaChange(ctx, job, v); err != nil {
+		return none, err
+	}
 	if err := d.runBackup(ctx, job, client, id); err != nil {
 		return none, fmt.Errorf("native backup %d failed: %w", id, err)
 	}
@@ -76,7 +81,7 @@ func (d *Creator) CreateSnapshot(
 	if now, err := backupNodes(ctx, client); err != nil || !slices.Equal(now, nodes) {
 		return none, cmp.Or(err, fmt.Errorf("the running data nodes changed from %v to %v during the backup", nodes, now))
 	}
-	about, err := summarize(ctx, client)
+	about, err := d.summarize(ctx, client)
 	if err != nil {
 		return none, err
 	}
@@ -88,8 +93,41 @@ func (d *Creator) CreateSnapshot(
 	return dbhooks.Snapshot{Version: v.Launch.Version}, add(SummaryName, int64(len(about)), bytes.NewReader(about))
 }
 
+// awaitRecreation gives the SQL nodes time to recreate and publish their objects after a restore.
+// Otherwise the backup that follows it would lack them.
+func (d *Creator) awaitRecreation(ctx context.Context, job dbhooks.BackupJob, v local.Snapshot) {
+	const patience = 2 * time.Minute
+	deadline := v.Restored.Add(patience)
+	if v.Incomplete { // the snapshot is older than the end of the restore
+		deadline = time.Now().Add(patience)
+	}
+	for ok := true; ok && time.Now().Before(deadline); ok = wait.Sleep(ctx, time.Second) {
+		if out, err := d.ShowTables(ctx, v, v.Launch.Home); err != nil || len(ndbinfo.ParseDictionary(out).RestoredObjects()) == 0 {
+			return
+		}
+		job.Report(model.Work{What: "is waiting for the SQL nodes to recreate the restored accounts"})
+	}
+}
+
+// awaitSchemaChange waits a while for a running schema change. NDB refuses a backup during most of
+// them, but one that begins late in a REORGANIZE PARTITION stops all data nodes (error 2341). RonDB
+// corrected that in 26.02.19. If ndbinfo cannot be read, the backup goes ahead.
+func (d *Creator) awaitSchemaChange(ctx context.Context, job dbhooks.BackupJob, v local.Snapshot) error {
+	const patience = time.Minute
+	for deadline := time.Now().Add(patience); ; {
+		tables, err := d.ReadTables(ctx, v, "operations", "membership") // the last must have rows
+		if err != nil || ndbinfo.SchemaChange(tables[0]) == "" {
+			return ctx.Err()
+		}
+		job.Report(model.Work{What: "is waiting for a schema change to finish"})
+		if time.Now().After(deadline) || !wait.Sleep(ctx, time.Second) {
+			return cmp.Or(ctx.Err(), errors.New("a schema change is running; the backup can begin once it has finished"))
+		}
+	}
+}
+
 // summarize returns the content of a backup's summary.
-func summarize(ctx context.Context, client *mgm.Client) ([]byte, error) {
+func (d *Creator) summarize(ctx context.Context, client *mgm.Client) ([]byte, error) {
 	status, err := client.Status(ctx)
 	if err != nil {
 		return nil, err
@@ -98,7 +136,13 @@ func summarize(ctx context.Context, client *mgm.Client) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(summary{Memory: used})
+	about := summary{Memory: used}
+	if d.Product.RonDB {
+		if about.Quotas, err = client.Quotas(ctx); err != nil {
+			return nil, fmt.Errorf("cannot list the quotas: %w", err)
+		}
+	}
+	return json.Marshal(about)
 }
 
 // memoryOfOneCopy adds up the DataMemory of one running member of each node group.

@@ -18,6 +18,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/binaries"
 	"ferryman/dbhooks/ndb/internal/local"
+	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/ndbinfo"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/internal/host/child"
@@ -31,6 +32,8 @@ const SummaryName = "ferryman-summary.json"
 type summary struct {
 	// Memory is the DataMemory that one copy of all data was using.
 	Memory model.Bytes `json:"memory"`
+	// Quotas exist only in RonDB.
+	Quotas []mgm.Quota `json:"quotas,omitempty"`
 }
 
 // memoryToLoad allows for the memory that NDB keeps in reserve, and that an index build takes.
@@ -112,15 +115,8 @@ func (l loader) load(ctx context.Context, b backupFiles, check func(context.Cont
 		}
 	}
 	do("creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
-	// Without --no-binlog, SQL nodes would log the rows of any table that a client has opened.
-	rows := []string{"--restore-data", "--no-binlog"}
-	if l.Product.RonDB {
-		// Some releases refuse a backup that has unique indexes, even though they are disabled.
-		// Earlier ones lack the option, and ignore it because of the prefix.
-		rows = append(rows, "--loose-allow-unique-indexes")
-	}
 	for i, p := range b.parts {
-		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, rows...)
+		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, l.rowOptions()...)
 	}
 	do("building the indexes", b.parts[0], "--rebuild-indexes")
 	if err != nil && unreadable.MatchString(err.Error()) && !hostFault.MatchString(err.Error()) {
@@ -129,9 +125,48 @@ func (l loader) load(ctx context.Context, b backupFiles, check func(context.Cont
 	return err
 }
 
-// restore runs ndb_restore once. Its running time counts as progress, because it shows nothing
-// while the data nodes build an index.
+// loadObjects loads the definitions that the SQL nodes had published into a table of their own,
+// from which the present SQL nodes recreate what they lack. A backup need not have any.
+func (l loader) loadObjects(ctx context.Context, b backupFiles) error {
+	const task = "loading the definitions of accounts, views, routines and triggers"
+	only := []string{"--include-tables=mysql." + sqlobjects.TableName, "--rewrite-database=mysql," + sqlobjects.RestoredDatabase}
+	err := l.runRestore(ctx, task, b.parts[0], append(only, "--restore-meta", "--no-restore-disk-objects")...)
+	if err != nil {
+		return err
+	}
+	if d, err := l.Dictionary(ctx); err != nil || len(d.RestoredObjects()) == 0 {
+		return err
+	}
+	for _, p := range b.parts {
+		if err := l.runRestore(ctx, task, p, append(only, l.rowOptions()...)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rowOptions returns the options with which ndb_restore loads rows.
+func (l loader) rowOptions() []string {
+	// Without --no-binlog, SQL nodes would log the rows of any table that a client has opened.
+	rows := []string{"--restore-data", "--no-binlog"}
+	if l.Product.RonDB {
+		// Some releases refuse a backup that has unique indexes, even though they are disabled.
+		// Earlier ones lack the option, and ignore it because of the prefix.
+		rows = append(rows, "--loose-allow-unique-indexes")
+	}
+	return rows
+}
+
+// restore is like runRestore, but skips the agents' tables, which describe the SQL nodes at the
+// time of the backup.
 func (l loader) restore(ctx context.Context, task string, p backupPart, args ...string) error {
+	return l.runRestore(ctx, task, p, append(args, "--exclude-databases="+sqlobjects.RestoredDatabase,
+		"--exclude-tables=mysql."+strings.Join(sqlobjects.OwnTables, ",mysql."))...)
+}
+
+// runRestore runs ndb_restore once. Its running time counts as progress, because it shows nothing
+// while the data nodes build an index.
+func (l loader) runRestore(ctx context.Context, task string, p backupPart, args ...string) error {
 	var reporter sync.WaitGroup
 	defer reporter.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -143,8 +178,6 @@ func (l loader) restore(ctx context.Context, task string, p backupPart, args ...
 			l.job.Report(model.Work{What: fmt.Sprintf("%s (for %s)", what, time.Since(began).Round(time.Second))})
 		}
 	})
-	// Skip the agents' tables: they describe the SQL nodes at the time of the backup.
-	args = append(args, "--exclude-tables=mysql."+strings.Join(sqlobjects.OwnTables, ",mysql."))
 	args = append(args, fmt.Sprint("--nodeid=", p.node), fmt.Sprint("--backupid=", p.backup), "--backup-path="+p.dir)
 	if err := l.run(ctx, &child.Tail{}, "ndb_restore", args...); err != nil {
 		return fmt.Errorf("%s: %w", task, err)
@@ -172,7 +205,7 @@ func (l loader) Drop(ctx context.Context, b backupFiles, d ndbinfo.Dictionary) e
 		}
 	}
 	names := map[string][]string{}
-	for _, table := range d.UserTables() {
+	for _, table := range append(d.UserTables(), d.RestoredObjects()...) {
 		names[table.Database] = append(names[table.Database], table.Name)
 	}
 	for database, tables := range names {

@@ -263,6 +263,9 @@ func (l *load) advance(ctx context.Context) error {
 		if err := l.setAccess(ctx, accessOpen); err != nil {
 			return err
 		}
+		if err := l.restoreQuotas(ctx); err != nil {
+			return err
+		}
 		return l.enter(LoadFinished)
 	}
 	return l.begin(ctx)
@@ -341,12 +344,34 @@ func (l *load) loadOrUndo(ctx context.Context) error {
 			if _, err = l.undo(ctx); err != nil {
 				err = fmt.Errorf("%w; the load cannot be undone yet: %w", failure, err)
 			}
+		} else {
+			err = l.tryObjects(ctx)
 		}
 	}
 	if l.record.Partial = errors.Is(err, errAccessChanged); err != nil && !l.record.Partial {
 		return err
 	}
 	return l.enter(LoadLeaving)
+}
+
+// tryObjects runs loadObjects. A failure only leaves a note, because the rows are worth more.
+func (l *load) tryObjects(ctx context.Context) error {
+	if len(l.v.Topology.OfRole(product.RoleSQL)) == 0 {
+		return nil
+	}
+	failure := l.loadObjects(ctx, l.files)
+	if failure == nil {
+		return nil
+	}
+	d, err := l.Dictionary(ctx)
+	if err == nil {
+		err = l.Drop(ctx, l.files, d.RestoredObjects())
+	}
+	if err != nil {
+		return errors.Join(failure, err)
+	}
+	return l.addNote(fmt.Sprintf("the restore loaded only the tables (%v); create the accounts, views, routines and "+
+		"triggers yourself", failure))
 }
 
 // undo drops the tables of an unfinished load, and returns the dictionary from before the drop.

@@ -73,19 +73,18 @@ type scratchPlan struct {
 	dataServers []string // in order of preference
 	Parameters  configini.Params
 	overhead    model.Bytes // the memory that the cluster needs besides DataMemory
-	// withoutTest tells the operator what to do if a backup cannot be verified.
-	withoutTest string
 }
+
+// withoutTest tells the operator what to do if a backup cannot be verified.
+const withoutTest = "set backups.verifyEvery to never, and test the backups in another cluster with backups.bootstrap"
 
 // PlanScratch returns the plan for a cluster whose data nodes have the given parameters.
 func PlanScratch(p product.Product, own configini.Params) scratchPlan {
 	plan := scratchPlan{
 		dataServers: []string{"ndbd", "ndbmtd"}, Parameters: configini.Params{"sharedglobalmemory": "64M"}, overhead: 512 << 20,
-		withoutTest: "set backups.verifyEvery to never, and test the backups in another cluster with backups.bootstrap",
 	}
 	if p.RonDB {
 		plan.dataServers, plan.Parameters, plan.overhead = []string{"ndbmtd"}, maps.Clone(rondbScratch), 2<<30
-		plan.withoutTest += "; they then expire only with backups.expireUnproven"
 	}
 	if p.IsMemoryAutomatic(own) {
 		maps.Copy(plan.Parameters, AutomaticLimits)
@@ -133,7 +132,7 @@ func (d *Restorer) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	s := scratchCluster{Service: d.Service, job: job, scratchPlan: PlanScratch(d.Product, own)}
 	memory := max(backup.memoryToLoad(), files.SizeOf(job.Dir)) + 64<<20
 	if _, free := d.Memory.HostMemory(os.Getpid()); memory+s.overhead > free*3/4 {
-		remedy := s.withoutTest
+		remedy := withoutTest
 		if d.Product.IsMemoryAutomatic(own) {
 			remedy = "leave more memory free with TotalMemoryConfig, or " + remedy
 		}
@@ -151,7 +150,7 @@ func (d *Restorer) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	case err != nil && ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil && strings.Contains(err.Error(), "not supported when Diskless"):
-		return errors.New("a backup with Disk Data tablespaces cannot be verified; " + s.withoutTest)
+		return errors.New("a backup with Disk Data tablespaces cannot be verified; " + withoutTest)
 	}
 	return err
 }

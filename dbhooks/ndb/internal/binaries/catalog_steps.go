@@ -17,11 +17,9 @@ var (
 	// The LTS series. mysqld upgrades its data dictionary only from the previous one.
 	ndbMilestones = []milestone{{"8.0", 8 << 16, 19}, {"8.4", 8<<16 | 4<<8, 0}, {"9.7", 9<<16 | 7<<8, 0}}
 
-	// RonDB publishes no compatibility matrix, so no long-lived series may be skipped.
-	rondbMilestones = []milestone{
-		{"21.04", 21<<16 | 4<<8, 15}, {"22.10", 22<<16 | 10<<8, 0}, {"24.10", 24<<16 | 10<<8, 0},
-		{"25.10", 25<<16 | 10<<8, 0},
-	}
+	// By the tables in RonDB's version.cpp, every series after 22.10 accepts peers from 22.10.3 on,
+	// and its mysqld may skip a series too. 22.10 uses a hash that 21.04 knows from 21.04.15 on.
+	rondbMilestones = []milestone{{"21.04", 21<<16 | 4<<8, 15}, {"22.10", 22<<16 | 10<<8, 3}}
 )
 
 // CheckStep returns an error unless a running cluster can change between two versions by a rolling

@@ -85,7 +85,10 @@ func TestCheckStepAllowsOnlySupportedVersionChanges(t *testing.T) {
 		{"9.7.2", "9.7", false, "not an NDB version"},
 		{"21.04.15", "22.10.1", true, ""},
 		{"21.04.9", "22.10.1", true, "upgrade to 21.04.15"},
-		{"22.10.6", "25.10.1", true, "upgrade to 24.10 first"},
+		{"21.04.16", "24.10.20", true, "upgrade to 22.10 first"},
+		{"22.10.2", "24.10.20", true, "upgrade to 22.10.3"},
+		{"22.10.3", "26.02.19", true, ""},
+		{"26.02.19", "25.10.20", true, "cannot downgrade"},
 	} {
 		if err := CheckStep(test.from, test.to, test.rondb); !matches(err, test.err) {
 			t.Errorf("%+v: got %v", test, err)

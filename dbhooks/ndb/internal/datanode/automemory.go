@@ -15,7 +15,7 @@ import (
 // RonDB sizes a data node's memory by itself. It takes a budget, which by default is the whole
 // host, subtracts its buffers, and divides the rest between DataMemory and DiskPageBufferMemory.
 // The buffers depend on the release and the number of threads, so this file uses their lower
-// bounds.
+// bounds. CheckSizing asks RonDB itself, which is too slow for Status.
 
 // automaticBuffers are the large buffers, at their sizes for one thread.
 var automaticBuffers = map[string]model.Bytes{
@@ -134,6 +134,18 @@ func (d *MemoryCheck) Warnings(v local.Snapshot) []string {
 		}
 	}
 	return nil
+}
+
+// pageBufferAdvice describes a page cache that has taken all the memory beyond DataMemory, or
+// returns "". Only Disk Data tables use it.
+func (d *MemoryCheck) pageBufferAdvice(v local.Snapshot) string {
+	own := v.Stored.Data()
+	m := parseAutomaticMemory(own, false)
+	if !d.Product.IsMemoryAutomatic(own) || m.data == 0 || m.pageBuffer != 0 {
+		return ""
+	}
+	return "RonDB gives all memory beyond DataMemory to a page cache that only Disk Data tables use; " +
+		"set DiskPageBufferMemory, for example to 64M, or remove DataMemory"
 }
 
 // neighbor returns another service of a role on this service's host.

@@ -34,10 +34,14 @@ func (d *Configurer) Configure(ctx context.Context, args model.Args) (model.Resu
 	next := local.Settings{Parameters: args.Parameters, Initial: v.Stored.Initial}
 	// Check only new or changed parameters, so that a check cannot block a start that used to work.
 	if v.Launch.ID == 0 || !maps.Equal(own, v.Stored.Data()) {
-		if err := cmp.Or(d.Memory.CheckMemory(v, own), d.Space.CheckRedoLog(v, own)); err != nil && !v.Running() {
-			return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
+		home := cmp.Or(args.Home, v.Launch.Home)
+		if !v.Running() {
+			err = cmp.Or(d.Memory.CheckMemory(v, own), d.Space.CheckRedoLog(v, own), d.Memory.CheckSizing(ctx, v, home, args.Parameters))
 		}
-		if next.Initial, err = d.Space.InitialParameters(ctx, cmp.Or(args.Home, v.Launch.Home), own); err != nil {
+		if err == nil {
+			next.Initial, err = d.Space.InitialParameters(ctx, home, own)
+		}
+		if err != nil {
 			return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 		}
 	}

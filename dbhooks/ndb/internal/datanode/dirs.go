@@ -133,6 +133,15 @@ func (d *DirCheck) checkNewDirs(ctx context.Context, v local.Snapshot, own confi
 // ShowFiles returns the names of the cluster's undo and data files. ndbinfo_select_all cannot read
 // ndbinfo.files, and the cluster need not have an SQL node.
 func (d *DirCheck) ShowFiles(ctx context.Context, v local.Snapshot, home string) ([]string, error) {
+	out, err := d.ShowTables(ctx, v, home)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the cluster's Disk Data files: %w", err)
+	}
+	return ndbinfo.ParseDictionary(out).DiskDataFiles(), nil
+}
+
+// ShowTables returns the output of ndb_show_tables --parsable.
+func (d *Node) ShowTables(ctx context.Context, v local.Snapshot, home string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, ndbinfo.SelectTimeout)
 	defer cancel()
 	program, err := d.Programs.Tool(home, "ndb_show_tables")
@@ -140,17 +149,15 @@ func (d *DirCheck) ShowFiles(ctx context.Context, v local.Snapshot, home string)
 		err = cmp.Or(d.Certs.Require(v), d.WriteOptions(nil))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot list the cluster's Disk Data files: %w", err)
+		return "", err
 	}
 	out, err := binaries.Run(ctx, program, d.DefaultsFlag(), "--ndb-connectstring="+v.ConnectString(),
 		"--connect-retries=1", "--connect-retry-delay=1", "--parsable")
-	objects := ndbinfo.ParseDictionary(out)
-	if err == nil && !objects.Has("SystemTable") {
+	if err == nil && !ndbinfo.ParseDictionary(out).Has("SystemTable") {
 		err = fmt.Errorf("unexpected output of ndb_show_tables: %.200q", out)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot list the cluster's Disk Data files (%w); this host must reach the "+
-			"management and data nodes, and needs a free [api] slot", err)
+		return "", fmt.Errorf("%w; this host must reach the management and data nodes, and needs a free [api] slot", err)
 	}
-	return objects.DiskDataFiles(), nil
+	return out, nil
 }

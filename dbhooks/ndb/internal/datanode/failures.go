@@ -100,7 +100,7 @@ func (f failures) Warnings(v local.Snapshot, copying bool) []string {
 			peers = append(peers, p.ID)
 		}
 	}
-	if len(peers) == 1 {
+	if len(peers) == 1 && v.Topology.Created {
 		text += fmt.Sprintf("; data node %d has the last working copy of node group %s, so do not stop it",
 			peers[0], v.Self.Group)
 	}

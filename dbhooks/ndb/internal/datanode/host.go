@@ -33,7 +33,7 @@ func (d *HostCheck) Check(ctx context.Context, v local.Snapshot, home string, pa
 		d.Dirs.CheckOwnDirs(ctx, v, own), d.Dirs.checkNewDirs(ctx, v, own)); err != nil {
 		return err
 	}
-	return d.Space.CheckRoomForCopy(ctx, v, home, own)
+	return cmp.Or(d.Memory.CheckSizing(ctx, v, home, parameters), d.Space.CheckRoomForCopy(ctx, v, home, own))
 }
 
 // CheckStart makes the checks that are cheap enough for Status. They are repeated before the node
@@ -63,6 +63,9 @@ func (d *HostCheck) CheckSpare(ctx context.Context, v local.Snapshot, args model
 	own := model.ParametersOf(args.Parameters, product.RoleData)
 	created := v.Topology != nil && v.Topology.Created
 	refusal := cmp.Or(d.CheckStart(v, own), d.Space.CheckRedoLog(v, own), d.checkProgram(ctx, args))
+	if refusal == nil {
+		refusal = d.Memory.CheckSizing(ctx, v, args.Home, args.Parameters)
+	}
 	files, doubt := InitialFiles(own), error(nil)
 	if created && refusal == nil {
 		files, doubt = d.Dirs.ListFiles(ctx, v, args.Home)

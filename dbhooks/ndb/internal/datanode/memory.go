@@ -19,6 +19,8 @@ type MemoryCheck struct {
 
 	// HostMemory is the function of that name, except in tests.
 	HostMemory func(pid int) (total, available model.Bytes)
+
+	sized sizingCache
 }
 
 // baseMemory is the minimum that a data node needs in addition to memoryParameters.

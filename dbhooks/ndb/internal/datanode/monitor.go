@@ -32,6 +32,9 @@ type Monitor struct {
 	start startMeter
 }
 
+// RestoreNotesFile lists what a restore on this node has left out.
+const RestoreNotesFile = "ferryman-restore-notes.json"
+
 // memoryRefresh is how often the use of DataMemory is queried. NDB logs each report.
 const memoryRefresh = time.Minute
 
@@ -49,7 +52,8 @@ func (d *Monitor) Status(ctx context.Context) (model.Instance, error) {
 		Detail: &model.Detail{Node: &model.NodeDetail{}, Disk: workdir.DiskOf(d.FileSystemParent(v))}, TLS: d.Certs.Status(v),
 	}
 	in.Warnings = slices.Concat(d.Exits.Failures(v, id).Warnings(v, workdir.Exists(d.Path(CopyingFile))),
-		d.Memory.Warnings(v), d.Space.Warnings(in.Detail.Disk))
+		d.Memory.Warnings(v), d.Space.Warnings(in.Detail.Disk), d.Notes(RestoreNotesFile))
+	in.Advice = slices.DeleteFunc([]string{d.Memory.pageBufferAdvice(v), d.Seen.Load().Unpurged}, func(text string) bool { return text == "" })
 	if !v.Running() {
 		in.Reason, in.LastError = "the data node is not running", d.Exits.WhyExited(v, id)
 		if why := d.Rebuilder.WhyUnusable(v, id); why != "" {
@@ -153,6 +157,9 @@ func (d *Monitor) Tend(ctx context.Context) error {
 	seen.Asked, seen.Kills = time.Now(), proc.OOMKills()
 	if len(usage) == 1 {
 		seen.Memory = usage[0]
+	}
+	if advice, err := d.purgeAdvice(ctx, v); err == nil { // the next round tries again
+		seen.Unpurged = advice
 	}
 	d.Seen.Store(seen)
 	return err

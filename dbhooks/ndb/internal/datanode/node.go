@@ -139,6 +139,7 @@ type Measurements struct {
 	Kills  *int      // the result of proc.OOMKills
 
 	Size, Unwritten model.Bytes // the results of files.SizeOf and UnwrittenSize
+	Unpurged        string      // the result of purgeAdvice
 }
 
 // ID returns the node ID of the running process or, if none is running, of the next one.

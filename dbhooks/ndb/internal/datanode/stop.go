@@ -120,7 +120,7 @@ func (d *Stopper) Shutdown(ctx context.Context) error {
 // CheckCluster runs the checks that are too costly for Status.
 func (d *Stopper) CheckCluster(ctx context.Context, v local.Snapshot, client *mgm.Client, id int) error {
 	own := v.Stored.Data()
-	err := cmp.Or(d.Host.CheckStart(v, own), d.Dirs.CheckOwnDirs(ctx, v, own))
+	err := cmp.Or(d.Host.CheckStart(v, own), d.Dirs.CheckOwnDirs(ctx, v, own), d.CheckTTL(ctx, v, v.NextVersion))
 	if err == nil && d.InitialChanged(v) {
 		err = d.Space.CheckRoomForInitialRestart(v, own)
 	}

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -69,8 +70,8 @@ func (s *Certificates) certificateFile() string { return s.tlsFile("cert") }
 
 func (s *Certificates) tlsFile(suffix string) string {
 	dir := filepath.Join(os.Getenv("HOME"), "ndb-tls")
-	if s.HasCertificate() {
-		dir = s.Path(workdir.TLSDir)
+	if s.HasCertificate() { // Ferryman also gives one to a REST server, which ignores it
+		return filepath.Join(s.Path(workdir.TLSDir), cmp.Or(certificateNames[s.Role], certificateNames[product.RoleSQL])+suffix)
 	}
 	return filepath.Join(dir, certificateNames[s.Role]+suffix)
 }

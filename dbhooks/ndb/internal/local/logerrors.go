@@ -14,6 +14,7 @@ import (
 type LoggedFailure struct {
 	Code                    int
 	Status, message, detail string
+	object                  string
 }
 
 // causes explains the errors whose own text does not lead to the cause.
@@ -30,7 +31,12 @@ func (f LoggedFailure) String() string {
 	}
 	message, _, _ := strings.Cut(f.message, " (")
 	text := fmt.Sprintf("NDB error %d: %s: %.300s", f.Code, message, f.detail)
-	if cause := causes[f.Code]; cause != "" {
+	cause := causes[f.Code]
+	if strings.Contains(f.detail+f.object, "automatic memory config") {
+		cause = "RonDB has too little memory for its buffers and DataMemory; raise TotalMemoryConfig, or lower " +
+			"DataMemory or NumCPUs; the data node's output lists what it needs"
+	}
+	if cause != "" {
 		text += " (" + cause + ")"
 	}
 	return text
@@ -64,6 +70,8 @@ func ParseErrorLog(text string) (f LoggedFailure) {
 			f.Code, _ = strconv.Atoi(value)
 		case "Error data":
 			f.detail = value
+		case "Error object":
+			f.object = value
 		}
 	}
 	return f

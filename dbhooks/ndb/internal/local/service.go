@@ -58,10 +58,12 @@ type Snapshot struct {
 	Process  Process // zero if none is running
 
 	// These are as in dbhooks.ClusterInfo.
-	Incomplete bool
-	leaving    bool
-	Wave       []int
-	CA         *dbhooks.ManagedTLS
+	Incomplete  bool
+	leaving     bool
+	Wave        []int
+	CA          *dbhooks.ManagedTLS
+	NextVersion string
+	Restored    time.Time
 }
 
 func (v Snapshot) Running() bool { return v.Process.PID != 0 }
@@ -84,7 +86,7 @@ func (s *Service) takeSnapshot(searchEvery time.Duration) (v Snapshot, err error
 	}
 	v.Topology, v.Incomplete, v.leaving, v.Wave = info.Topology, info.Incomplete, info.Leaving, info.Wave
 	v.Self, _ = v.Topology.ByID(info.ID)
-	v.CA = info.TLS
+	v.CA, v.NextVersion, v.Restored = info.TLS, info.NextVersion, info.Restored
 	err = errors.Join(s.ReadRecord(workdir.SettingsFile, &v.Stored), s.ReadRecord(workdir.LaunchFile, &v.Launch))
 	if err != nil {
 		return v, err

@@ -1,6 +1,7 @@
 package mgmnode
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -21,6 +22,7 @@ import (
 type activator struct {
 	client  *mgm.Client
 	program string // ndb_mgm
+	options string // its first argument, which leads to the node's certificate
 	notes   []string
 }
 
@@ -29,10 +31,10 @@ func (m *Reloader) syncActivation(
 	ctx context.Context, v local.Snapshot, client *mgm.Client, want *configini.Config,
 ) ([]string, error) {
 	program, err := m.Programs.Tool(v.Launch.Home, "ndb_mgm")
-	if err != nil {
+	if err = cmp.Or(err, m.WriteOptions(nil)); err != nil {
 		return nil, err
 	}
-	a := activator{client: client, program: program}
+	a := activator{client: client, program: program, options: m.DefaultsFlag()}
 	for _, n := range want.OfKind(configini.Data) {
 		if err := a.sync(ctx, want, n); err != nil {
 			return a.notes, err
@@ -87,7 +89,7 @@ func (a *activator) sync(ctx context.Context, want *configini.Config, n configin
 // change runs a command of ndb_mgm on a node, and checks that a served parameter then has a value.
 func (a *activator) change(ctx context.Context, id int, command, parameter, value, note string) error {
 	command = fmt.Sprint(id, " ", command)
-	_, err := binaries.Run(ctx, a.program, "--no-defaults", "--ndb-connectstring="+a.client.Addrs[0],
+	_, err := binaries.Run(ctx, a.program, a.options, "--ndb-connectstring="+a.client.Addrs[0],
 		"--connect-retries=1", "--execute="+command)
 	if err != nil {
 		return fmt.Errorf("cannot run %q: %w", command, err)

@@ -33,6 +33,16 @@ func ParseDictionary(text string) (d Dictionary) {
 	return d
 }
 
+var userTableID = regexp.MustCompile(`(?m)^(\d+)\t'UserTable'\t`)
+
+// UserTableIDs returns the IDs of the tables in the output of ndb_show_tables --parsable.
+func UserTableIDs(text string) (ids []string) {
+	for _, m := range userTableID.FindAllStringSubmatch(text, -1) {
+		ids = append(ids, m[1])
+	}
+	return ids
+}
+
 func (d Dictionary) Has(kind string) bool {
 	return slices.ContainsFunc(d, func(o object) bool { return o.kind == kind })
 }
@@ -51,9 +61,16 @@ func (d Dictionary) DiskDataFiles() (names []string) {
 // UserTables omits the tables that hold BLOB values, which are dropped with their owners.
 func (d Dictionary) UserTables() []object {
 	return slices.DeleteFunc(slices.Clone(d), func(o object) bool {
-		return o.kind != "UserTable" || strings.HasPrefix(o.Name, "NDB$BLOB_") ||
+		return o.kind != "UserTable" || strings.HasPrefix(o.Name, "NDB$BLOB_") || o == restoredObjects ||
 			o.Database == "mysql" && (slices.Contains(SystemTables, o.Name) || slices.Contains(sqlobjects.OwnTables, o.Name))
 	})
+}
+
+var restoredObjects = object{"UserTable", sqlobjects.RestoredDatabase, sqlobjects.TableName}
+
+// RestoredObjects returns the table in which a restore has left the SQL nodes' definitions, if any.
+func (d Dictionary) RestoredObjects() Dictionary {
+	return slices.DeleteFunc(slices.Clone(d), func(o object) bool { return o != restoredObjects })
 }
 
 // MissingSystemTable returns a table that the SQL nodes have yet to create, or "".

@@ -215,12 +215,4 @@ func (s *Copier) finishCopy(lacksGrants bool, notes ...string) error {
 	return workdir.RemoveIfExists(s.Path(NewNodeFile))
 }
 
-func (s *Copier) Warnings() (all []string) {
-	if err := s.ReadRecord(CopyNotesFile, &all); err != nil {
-		return []string{err.Error()}
-	}
-	for i := range all {
-		all[i] += ", then delete " + s.Path(CopyNotesFile)
-	}
-	return all
-}
+func (s *Copier) Warnings() []string { return s.Notes(CopyNotesFile) }

@@ -38,6 +38,7 @@ type Monitor struct {
 	Publisher   *Publisher
 	Exchange    *Exchange
 	Tables      *LocalTables
+	Recreator   *Recreator
 
 	arbitrator locked.Value[*int]
 	full       locked.Value[string]    // why inserts fail, if they do
@@ -107,18 +108,20 @@ func (s *Monitor) Status(ctx context.Context) (model.Instance, error) {
 		!describeAccess(ctx, db, &in, status["Threads_connected"]) {
 		return in, nil
 	}
-	tableLocked := IsRenewed(s.Path(LockedFile))
-	if in.Writable = !in.Drained && !v.Incomplete && !tableLocked; in.CommitsStalled {
+	tableLocked, recreating := IsRenewed(s.Path(LockedFile)), s.Recreator.IsPending(v)
+	if in.Writable = !in.Drained && !v.Incomplete && !tableLocked && !recreating; in.CommitsStalled {
 		return in, nil
 	}
 	in.Healthy, in.Detail.Node.State = true, "CONNECTED"
 	if v.Incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
+	} else if recreating {
+		in.Reason = "the health check fails until the restored accounts, views, routines and triggers have been created"
 	} else if tableLocked {
 		in.Reason = "the health check fails, because " + cmp.Or(s.Holder.Waiting.Load(), "a table is locked")
 	}
 	in.Warnings = slices.Concat(in.Warnings, s.Copier.Warnings(), s.Keeper.Warnings.Load(), s.Holder.Warnings(), s.Publisher.Warnings(),
-		s.MaxRows.Warnings.Load())
+		s.MaxRows.Warnings.Load(), s.Notes(RecreationNotesFile))
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
@@ -219,8 +222,8 @@ func (s *Monitor) findFullNode(ctx context.Context, db *sql.DB) {
 
 // adoption describes an SQL node that was running before the cluster had a topology.
 func (s *Monitor) adoption(ctx context.Context, db *sql.DB, id int) *model.Adoption {
-	a := &model.Adoption{Changes: []string{"the definitions of any triggers, views, routines, events and local " +
-		"accounts will be kept in the NDB table mysql." + sqlobjects.TableName + ", for new SQL nodes",
+	a := &model.Adoption{Changes: []string{"the definitions of any triggers, views, routines, events and " +
+		"accounts will be kept in the NDB table mysql." + sqlobjects.TableName + ", for new SQL nodes and backups",
 		"NDB will become the default storage engine once no SQL node has tables of another, unless default_storage_engine is set"}}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, "mysqld is not connected to an NDB cluster")

@@ -27,7 +27,7 @@ type Publisher struct {
 	// Only Tend uses these.
 	ReadAt     time.Time // when the objects were last read
 	readTook   time.Duration
-	outdated   bool                      // the triggers have changed since then
+	outdated   bool                      // the objects have changed since then
 	digests    string                    // of the entries that were compared then
 	createdAt  time.Time                 // the last attempt to create the table
 	others     map[string]sqlobjects.Set // by digest
@@ -48,6 +48,7 @@ type Exchange struct {
 	Copier    *Copier
 	Keeper    *TriggerKeeper
 	Publisher *Publisher
+	Recreator *Recreator
 }
 
 const (
@@ -77,7 +78,7 @@ func (s *Exchange) ShareObjects(ctx context.Context, db *sql.DB) {
 	if workdir.Exists(s.Path(NewNodeFile)) {
 		err = s.Copier.copyObjects(ctx, db, v)
 	} else {
-		err = errors.Join(s.Keeper.watchTriggers(ctx, db, v), s.Publisher.publishObjects(ctx, db, v))
+		err = errors.Join(s.Recreator.recreate(ctx, db, v), s.Keeper.watchTriggers(ctx, db, v), s.Publisher.publishObjects(ctx, db, v))
 	}
 	s.Publisher.mu.Lock()
 	defer s.Publisher.mu.Unlock()
@@ -88,7 +89,7 @@ func (s *Exchange) ShareObjects(ctx context.Context, db *sql.DB) {
 }
 
 // publishObjects stores this node's objects in the shared NDB table when that is due. It creates
-// the table only if there are local objects, so that other clusters are left unchanged.
+// the table only if there are any objects, so that other clusters are left unchanged.
 func (sh *Publisher) publishObjects(ctx context.Context, db *sql.DB, v local.Snapshot) error {
 	entries, err := sqlobjects.List(ctx, db)
 	noTable := errors.Is(err, sqlobjects.ErrNoTable)
@@ -116,7 +117,7 @@ func (sh *Publisher) publishObjects(ctx context.Context, db *sql.DB, v local.Sna
 	}
 	sh.outdated, sh.digests = false, digests
 	if noTable {
-		if !own.HasLocalObjects() {
+		if !own.HasUserObjects() {
 			return nil
 		}
 		if err := sh.createObjectTable(ctx, db, v); err != nil {

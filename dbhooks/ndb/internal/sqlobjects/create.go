@@ -49,18 +49,7 @@ func Create(ctx context.Context, db *sql.DB, source Set) (skipped []string, err 
 	if err != nil {
 		return nil, err
 	}
-	tasks := missing(own, source)
-	err = withSession(ctx, db, func(conn *sql.Conn) error {
-		// Views and roles can depend on each other, so passes are repeated while they make
-		// progress.
-		for before := -1; len(tasks) != before; {
-			before = len(tasks)
-			if tasks, err = runPass(ctx, conn, tasks); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	tasks, err := runAll(ctx, db, missing(own, source))
 	if err != nil {
 		return nil, err
 	}
@@ -71,6 +60,19 @@ func Create(ctx context.Context, db *sql.DB, source Set) (skipped []string, err 
 		skipped = append(skipped, t.failure().Error())
 	}
 	return skipped, nil
+}
+
+// runAll runs the tasks, and returns those that the server rejects. Views and roles can depend on
+// each other, so passes are repeated while they make progress.
+func runAll(ctx context.Context, db *sql.DB, tasks []task) (_ []task, err error) {
+	err = withSession(ctx, db, func(conn *sql.Conn) error {
+		for before := -1; len(tasks) != before && err == nil; {
+			before = len(tasks)
+			tasks, err = runPass(ctx, conn, tasks)
+		}
+		return err
+	})
+	return tasks, err
 }
 
 func missing(own, source Set) []task {
@@ -94,10 +96,10 @@ func missing(own, source Set) []task {
 
 // runPass runs the tasks, and returns those that were rejected or must follow a rejected one.
 func runPass(ctx context.Context, conn *sql.Conn, tasks []task) (left []task, err error) {
-	var triggerErr error
+	triggerErrs := map[Table]error{}
 	for _, t := range tasks {
-		if t.Kind == Trigger && triggerErr != nil { // triggers fire in the order of their creation
-			t.err = triggerErr
+		if t.Kind == Trigger && triggerErrs[t.Table] != nil { // triggers fire in the order of their creation
+			t.err = triggerErrs[t.Table]
 			left = append(left, t)
 			continue
 		}
@@ -110,7 +112,7 @@ func runPass(ctx context.Context, conn *sql.Conn, tasks []task) (left []task, er
 		default:
 			left = append(left, t)
 			if t.Kind == Trigger {
-				triggerErr = t.err
+				triggerErrs[t.Table] = t.err
 			}
 		}
 	}

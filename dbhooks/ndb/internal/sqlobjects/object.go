@@ -46,7 +46,7 @@ type Object struct {
 	Created string `json:"created,omitempty"`
 	// Grants are the statements that give an account its privileges.
 	Grants []string `json:"grants,omitempty"`
-	// Stored marks an account that NDB distributes. It has no Create.
+	// Stored marks an account that NDB distributes. Agents before 0.8.0 do not publish its Create.
 	Stored bool `json:"stored,omitempty"`
 	// Administrative marks root@localhost and the agent's account, which belong to one host.
 	Administrative bool `json:"administrative,omitempty"`
@@ -65,9 +65,9 @@ func (s Set) byName() map[string]Object {
 	return all
 }
 
-// HasLocalObjects reports whether a new SQL node would lack any of the objects.
-func (s Set) HasLocalObjects() bool {
-	return slices.ContainsFunc(s, func(o Object) bool { return o.Kind != Database && !o.Stored && !o.Administrative })
+// HasUserObjects reports whether a new SQL node or a restored cluster would lack any of them.
+func (s Set) HasUserObjects() bool {
+	return slices.ContainsFunc(s, func(o Object) bool { return o.Kind != Database && !o.Administrative })
 }
 
 // LacksStoredGrants reports whether an account that NDB distributes has a privilege in source that

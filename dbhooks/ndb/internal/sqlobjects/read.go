@@ -102,10 +102,8 @@ func readAccounts(ctx context.Context, conn *sql.Conn) (all Set, err error) {
 			Kind: Account, Name: QuoteName(r["user"]) + "@" + QuoteName(r["host"]),
 			Stored: r["is_stored"] == "1", Administrative: r["administrative"] == "1",
 		}
-		if !o.Stored {
-			if err := o.readDefinition(ctx, conn); err != nil {
-				return nil, err
-			}
+		if err := o.readDefinition(ctx, conn); err != nil {
+			return nil, err
 		}
 		grants, err := sqlrow.Query(ctx, conn, "SHOW GRANTS FOR "+o.Name)
 		if err != nil {

@@ -111,7 +111,11 @@ func Publish(ctx context.Context, db *sql.DB, nodeID int, since uint64, objects 
 }
 
 // Fetch returns the objects that a node has published.
-func Fetch(ctx context.Context, db *sql.DB, nodeID int) (objects Set, err error) {
+func Fetch(ctx context.Context, db *sql.DB, nodeID int) (Set, error) {
+	return fetch(ctx, db, table, nodeID)
+}
+
+func fetch(ctx context.Context, db *sql.DB, table string, nodeID int) (objects Set, err error) {
 	var packed []byte
 	var r *gzip.Reader
 	err = db.QueryRowContext(ctx, "SELECT objects FROM "+table+" WHERE node_id = ?", nodeID).Scan(&packed)

@@ -101,3 +101,14 @@ func (s *Dir) Path(name string) string { return filepath.Join(s.Cfg.Dir, name) }
 func (s *Dir) Unsupported(op model.Op) error {
 	return fmt.Errorf("%s on a %s node: %w", op, s.Role, model.ErrUnsupported)
 }
+
+// Notes returns the warnings in a record, which an operator deletes after acting on them.
+func (s *Dir) Notes(name string) (all []string) {
+	if err := s.ReadRecord(name, &all); err != nil {
+		return []string{err.Error()}
+	}
+	for i := range all {
+		all[i] += ", then delete " + s.Path(name)
+	}
+	return all
+}

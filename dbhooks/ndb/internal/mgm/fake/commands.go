@@ -80,6 +80,12 @@ func (s *State) answer(req Request) string {
 		if s.RonDB {
 			return result(req.Command+" reply", s.inform(req.Command, node, req.Args["new_hostname"]))
 		}
+	case "backup quotas":
+		if next, _ := strconv.Atoi(req.Args["nextDatabaseId"]); next < len(s.Quotas) {
+			return fmt.Sprintf("backup quotas reply\nresult: Ok\nnum_rows: 1\nnextDatabaseId: %d\n\n%s\n", next+1, s.Quotas[next])
+		} else if s.Quotas != nil {
+			return "backup quotas reply\nresult: Ok\nnum_rows: 0\n\n"
+		}
 	case "ndb_mgm": // not part of the protocol; see ClientScript
 		return s.execute(req.Args["execute"]) + "\n"
 	}

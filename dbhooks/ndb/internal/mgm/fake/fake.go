@@ -31,6 +31,7 @@ type State struct {
 	Values     map[int]mgm.Values // the configuration of each node, and the server's under 0
 	Backup     uint32             // the ID of a running backup
 	Memory     []mgm.Memory
+	Quotas     []string    // RonDB's commands that set the quotas of databases; nil if it lacks them
 	TLS        *tls.Config // if set, the server requires TLS
 
 	// Inactive and Hostnames are part of the served configuration.
