@@ -22,7 +22,7 @@ var (
 // rondisConsent is Ferryman's own parameter. The REST server does not get it.
 const rondisConsent = "Rondis.InsecureAllowAll"
 
-const rondisWarning = "Rondis has no authentication, so anyone who reaches its port can read and change its data; " +
+const rondisWarning = "the Redis interface Rondis has no authentication, so anyone who reaches its port can read and change its data; " +
 	"set Rondis.ServerIP to 127.0.0.1, or restrict the port with a firewall and set " + rondisConsent + ` to "true"`
 
 // checkRESTRole returns why the cluster s must not get the REST servers of next.
