@@ -35,6 +35,8 @@ func (n *node) reportStop() {
 	if stays, known := n.hostStaysUp(); known {
 		if n.databasesStay.Store(stays); !stays {
 			n.pooler.AnnounceShutdown()
+		} else {
+			n.host.ignoreUnitOrder()
 		}
 	}
 	n.stopping.Store(true)

@@ -126,6 +126,16 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	return nil
 }
 
+// ignoreUnitOrder lets a stopping agent finish a restart of its database.
+func (h *host) ignoreUnitOrder() {
+	if h == nil {
+		return
+	}
+	if bus, ok := h.units.(*systemd.Bus); ok {
+		bus.IgnoreOrder()
+	}
+}
+
 // mountProblem returns which of the agent, the guard and the databases sees a replaced disk, or "".
 func (h *host) mountProblem(i config.Instance, databases ...model.ServiceStatus) string {
 	if h == nil { // the agent is embedded, with its own dependencies

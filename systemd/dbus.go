@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -29,7 +30,14 @@ type Bus struct {
 
 	connect func(context.Context) (manager, error)
 	conn    chan manager // holds the connection, or nil; only the holder may dial
+
+	unordered atomic.Bool
 }
+
+// IgnoreOrder makes pending and future jobs run at once, without their units' dependencies. Call it
+// while the caller's own unit is being stopped on a host that stays up: systemd holds back every
+// job of a unit that is ordered before the caller's until the caller has exited.
+func (b *Bus) IgnoreOrder() { b.unordered.Store(true) }
 
 // NewBus connects to the system bus, waiting for it if the host is still booting. The caller must
 // call Close.

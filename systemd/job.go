@@ -67,7 +67,8 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 		return "", err
 	}
 	result := make(chan string, 1) // buffered: go-systemd sends under its lock, even if nobody is waiting
-	if _, err := v.ask(conn, ctx, service(name), "replace", result); err != nil {
+	mode := b.jobMode()
+	if _, err := v.ask(conn, ctx, service(name), mode, result); err != nil {
 		return "", err
 	}
 	look := time.NewTicker(glance)
@@ -87,8 +88,21 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		idle = !hasJob(unit)
+		// systemd merges the request into the waiting job. A restart could already have begun.
+		if idle = !hasJob(unit); !idle && mode != b.jobMode() && v.name != restarts.name {
+			mode = b.jobMode()
+			if _, err := v.ask(conn, ctx, service(name), mode, nil); err != nil {
+				return "", err
+			}
+		}
 	}
+}
+
+func (b *Bus) jobMode() string {
+	if b.unordered.Load() {
+		return "ignore-dependencies"
+	}
+	return "replace"
 }
 
 // awaitNoJob waits until systemd responds and the unit has no job, and returns the unit's status.

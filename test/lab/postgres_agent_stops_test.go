@@ -100,6 +100,13 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 			stop(t, []string{leader})
 			s.lab(t, "start", down)
 		})},
+		scenario{"the stopping primary's switchover is aborted", with(func(t *testing.T, primary string, replicas []string) {
+			for _, host := range replicas {
+				pid := s.mustSQL(t, host, "select pid from pg_stat_activity where backend_type = 'startup'")
+				defer s.runUndoable(t, host, "kill -STOP "+pid, "kill -CONT "+pid)()
+			}
+			stop(t, []string{primary})
+		})},
 		scenario{"a switchover would lose unlogged rows", with(func(t *testing.T, primary string, replicas []string) {
 			s.mustSQL(t, primary, "create unlogged table cache as select 1")
 			s.run(t, primary, "ferryman desired set database.parameters.work_mem=8MB --dry-run") // finds the table
@@ -108,6 +115,13 @@ func TestStoppedAgentsLeavePostgreSQLServing(t *testing.T) {
 			if rows := s.mustSQL(t, primary, "select count(*) from cache"); rows != "1" {
 				t.Errorf("the unlogged table has %s rows, want 1", rows)
 			}
+		})},
+		scenario{"the primary's agent stops while it restarts its database", with(func(t *testing.T, primary string, _ []string) {
+			s.lab(t, "exec", primary, "bash", "-ec", `exec 3< <(timeout 80 journalctl -f -n0 -u ferryman 2>&-)
+				ferryman desired set rollout.bake=0s rollout.minHealthy=1s database.parameters.shared_buffers=100MB
+				grep -m1 'step started.*op=stop' <&3
+				systemctl stop ferryman`)
+			stop(t, []string{primary})
 		})},
 		scenario{"failover is automatic again", with(func(t *testing.T, primary string, _ []string) {
 			before := s.currentReport(t)
