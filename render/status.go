@@ -125,6 +125,8 @@ func (r report) failoverMode() text {
 			l.Length, l.Longest)}
 	case enforced:
 		return text{s: fmt.Sprintf("failover is automatic (lease %s)", l.Length)}
+	case s.FailoverMode() == model.FailoverAutomatic && s.Suspension != nil:
+		return text{"automatic failover is suspended until the stopped agents are back", amber}
 	case s.FailoverMode() == model.FailoverAutomatic:
 		return text{"automatic failover is not active yet", amber}
 	}

@@ -53,9 +53,9 @@ func SyncReplicas(r model.Report, primary model.ServiceStatus, except model.Node
 	return certain, doubtful
 }
 
-// foreignSyncNames returns the names in the primary's synchronous setting that are not members, if
+// ForeignSyncNames returns the names in the primary's synchronous setting that are not members, if
 // the members in it could never confirm a commit by themselves.
-func foreignSyncNames(r model.Report, primary model.ServiceStatus) []string {
+func ForeignSyncNames(r model.Report, primary model.ServiceStatus) []string {
 	in := primary.LastKnown()
 	foreign := slices.DeleteFunc(slices.Clone(in.SyncOf), func(name string) bool {
 		for _, m := range r.State.Members {

@@ -160,10 +160,10 @@ func writesOn(r model.Report, name string, svc model.ServiceStatus) model.Writes
 		silentSince = r.Time.Add(-silence)
 	}
 	switch certain, doubtful := SyncReplicas(r, svc, ""); {
-	case certain+doubtful < in.SyncReplicas && len(foreignSyncNames(r, svc)) > 0:
+	case certain+doubtful < in.SyncReplicas && len(ForeignSyncNames(r, svc)) > 0:
 		return writesUnavailable("sync-replicas", "commits on %s are waiting for synchronous replicas (%d streaming, "+
 			"%d required), and its setting names %s, which is not a member; start that replica, or correct "+
-			"synchronous_standby_names", name, certain+doubtful, in.SyncReplicas, strings.Join(foreignSyncNames(r, svc), ", "))
+			"synchronous_standby_names", name, certain+doubtful, in.SyncReplicas, strings.Join(ForeignSyncNames(r, svc), ", "))
 	case !silentSince.IsZero() && describeFailedProbes(r, svc) != "":
 		w := writesUnavailable("sync-replicas", "commits on %s are waiting for synchronous replicas, "+
 			"which cannot connect to it: %s", name, describeFailedProbes(r, svc))

@@ -27,7 +27,7 @@ func (c *cluster) compareNodes() {
 		case m.Witness || m.Lost:
 		case m.Want == model.WantLeaving && c.isChanged("nodes"):
 			c.add("nodes", id, shrinking, "the node has yet to leave"+obstacle, "")
-		case m.Want != model.WantLeaving && m.Joined.After(c.State.Accepted.At) && c.isJoining(m):
+		case m.Want == model.WantActive && m.Joined.After(c.State.Accepted.At) && c.isJoining(m):
 			c.add("nodes", id, settling, "the new node's database is not ready", "")
 		}
 	}

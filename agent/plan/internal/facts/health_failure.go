@@ -35,6 +35,9 @@ func PrimaryIsolation(c *Cluster) string {
 	if in := primary.Current(); !in.Running || !in.Writable || c.State.Accepted == nil {
 		return ""
 	}
+	if len(assess.ForeignSyncNames(model.Report{State: c.State}, primary)) > 0 { // the silence is that of those names
+		return ""
+	}
 	silence := min(assess.ReplicaSilence(model.Report{State: c.State, View: c.View}, primary), c.Elapsed(c.State.Primary.Since))
 	if silence < 2*c.LeaseTTL().Std() {
 		return ""

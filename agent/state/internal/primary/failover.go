@@ -156,7 +156,7 @@ func RequestFailover(tx *txn.Tx, r model.Request) error {
 		return BeginFailover(tx, model.Failover{Why: "an operator declared the primary dead", By: r.By, To: to,
 			Dead: true, KeepsWrites: keeps})
 	case !tx.State.Primary.Lease.IsEnforced():
-		return txn.Refuse("failover is manual, so Ferryman cannot tell whether %s still accepts writes; "+
+		return txn.Refuse("failover is manual or suspended, so Ferryman cannot tell whether %s still accepts writes; "+
 			"make sure that it is down, then rerun with --primary-is-dead", tx.Name(tx.State.Primary.Node))
 	}
 	return nil // the planner replaces the primary if it has failed
