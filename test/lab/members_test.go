@@ -42,7 +42,7 @@ const (
 func (m *membershipTest) publish(t *testing.T, nodes int) {
 	t.Helper()
 	m.generation++
-	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, failover: {mode: automatic}}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes)})
+	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, tls: {managed: false}, failover: {mode: automatic}}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes)})
 	m.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
 }
 
