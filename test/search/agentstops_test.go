@@ -30,7 +30,7 @@ func (c *cluster) announceStop(n int) bool {
 		By: string(names[n]), For: model.Duration(3 * time.Minute), BootID: strconv.Itoa(h.boots)}}) == nil
 }
 
-// exitStoppingAgent ends one agent that need not wait any longer, and reports whether there was one.
+// exitStoppingAgent ends one agent that need not wait any longer, and reports whether it did.
 func (c *cluster) exitStoppingAgent() bool {
 	for _, n := range c.nodes {
 		h := &c.hosts[n]
