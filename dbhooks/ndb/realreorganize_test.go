@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/binaries"
@@ -112,5 +113,54 @@ func (c *realCluster) failToReorganize() {
 	c.restart(3)
 	if why := ndbinfo.MiscountedReplicas(c.table(1, "table_fragments")); why != "" {
 		t.Fatal(why)
+	}
+}
+
+// NDB can report success for a reorganization during which a data node has failed.
+func TestRealNodeFailsDuringReorganization(t *testing.T) {
+	c := newEmptyCluster(t)
+	c.parameters["data/NoOfFragmentLogFiles"], c.parameters["data/RedoBuffer"] = "16", "16M" // for a copy of the table
+	c.bootstrap(49, 1, 2, sqlID)
+	c.write(200)
+	c.exec("CREATE TABLE ferryman_demo.big (id INT PRIMARY KEY, v INT) ENGINE=NDB")
+	for i := range 500 {
+		c.exec(fmt.Sprintf("INSERT INTO ferryman_demo.big SELECT %d + v, v FROM %s", 1000*i, writerTable))
+	}
+	c.place(model.StageAnnounced, 3, 4)
+	c.succeed(49, model.OpConfigure, model.Args{})
+	for _, id := range []int{1, 2, sqlID} {
+		c.restart(id)
+	}
+	c.setStage(model.StageJoining, 3, 4)
+	c.start(3, 4)
+	c.succeed(49, model.OpAddGroup, model.Args{Group: "1"})
+	c.setStage(model.StageRedistributing, 3, 4)
+	c.succeed(49, model.OpConfigure, model.Args{})
+
+	db := c.db()
+	count := func(query string) (n int) {
+		must(t, db.QueryRow(query).Scan(&n))
+		return n
+	}
+	var result model.Result
+	ended := make(chan error, 1)
+	go func() {
+		var err error
+		result, err = c.do(sqlID, model.OpRedistribute, model.Args{})
+		ended <- err
+	}()
+	const moved = "SELECT COALESCE(SUM(fixed_elem_count), 0) FROM ndbinfo.memory_per_fragment WHERE node_id = 3"
+	for ticks := time.Tick(20 * time.Millisecond); len(ended) == 0 && count(moved) == 0; {
+		<-ticks
+	}
+	c.kill(2)
+	err := <-ended
+	// NDB rolls the statement back if the failure aborts a transaction of the surviving node.
+	rolledBack := err != nil && !isBlocked(err) && strings.Contains(err.Error(), "error 286")
+	if t.Log(err, result.Notes); !rolledBack && !strings.Contains(strings.Join(result.Notes, " "), "`big` was rebuilt") {
+		t.Error("the table was not rebuilt")
+	}
+	if n := count("SELECT COUNT(b.v) FROM ferryman_demo.big a JOIN ferryman_demo.big b ON b.id = a.id + 0"); n != 100_000 {
+		t.Errorf("%d of 100000 rows are found by their key", n)
 	}
 }

@@ -28,6 +28,8 @@ type Reorganizer struct {
 	*Server
 
 	Work locked.Value[*model.Work]
+
+	reviewing sync.Mutex // held by whoever may change AttemptFile
 }
 
 // unevenTables lists the tables that have no partition in some node group. ndbinfo
@@ -62,6 +64,14 @@ const AttemptFile = "ferryman-reorganize.json"
 type Attempt struct {
 	TableID int    `json:"tableID"`
 	Failure string `json:"failure"`
+
+	Table     sqlobjects.Name `json:"table,omitzero"`
+	Began     time.Time       `json:"began,omitzero"`
+	DataNodes int             `json:"dataNodes,omitempty"` // that were started then
+	// Watched reports that this agent has seen the statement succeed, and so knows when it ended.
+	Watched bool `json:"watched,omitempty"`
+	// Misplaced reports that the statement has succeeded, and a data node has failed since it began.
+	Misplaced bool `json:"misplaced,omitempty"`
 }
 
 // Redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. Any error
@@ -71,6 +81,8 @@ func (s *Reorganizer) Redistribute(ctx context.Context) (result model.Result, er
 	if err != nil {
 		return result, local.Blocked(err.Error())
 	}
+	s.reviewing.Lock()
+	defer s.reviewing.Unlock()
 	defer s.Work.Store(nil)
 	var done []sqlobjects.Name
 	defer func() {
@@ -80,6 +92,10 @@ func (s *Reorganizer) Redistribute(ctx context.Context) (result model.Result, er
 		}
 	}()
 	for {
+		notes, err := s.repairLastAttempt(ctx, db)
+		if result.Notes = append(result.Notes, notes...); err != nil {
+			return result, err
+		}
 		uneven, err := s.ListTables(ctx, db)
 		tables := slices.DeleteFunc(slices.Clone(uneven), func(t Table) bool { return t.fixed })
 		switch {
@@ -87,7 +103,7 @@ func (s *Reorganizer) Redistribute(ctx context.Context) (result model.Result, er
 			return result, local.Blocked(err.Error())
 		case len(tables) == 0:
 			_ = sqlobjects.DropHoldTable(ctx, db) // the next redistribution can use it again
-			result.Notes = slices.Concat(maxRowsWarnings(uneven), partitionNotes(uneven))
+			result.Notes = slices.Concat(result.Notes, maxRowsWarnings(uneven), partitionNotes(uneven))
 			return result, nil
 		case len(done) > 0 && done[len(done)-1] == tables[0].Name:
 			return result, fmt.Errorf("REORGANIZE PARTITION has not spread table %s over all node groups", tables[0].Name)
@@ -175,6 +191,12 @@ func findUnevenTables(ctx context.Context, db *sql.DB, groups int) (tables []Tab
 
 // Reorganize moves a table's rows to the new node groups, and then frees their old space.
 func (s *Reorganizer) Reorganize(ctx context.Context, db *sql.DB, t Table, remaining int) error {
+	what := fmt.Sprintf("is reorganizing table %s, with %d more to follow", t.Name, remaining)
+	return s.alter(ctx, db, t.Name, what, func(conn *sql.Conn) error { return s.moveRows(ctx, db, conn, t) })
+}
+
+// alter has change alter a table, and reports that as the work what.
+func (s *Reorganizer) alter(ctx context.Context, db *sql.DB, table sqlobjects.Name, what string, change func(*sql.Conn) error) error {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return local.Blocked(err.Error())
@@ -189,26 +211,28 @@ func (s *Reorganizer) Reorganize(ctx context.Context, db *sql.DB, t Table, remai
 	watching, stop := context.WithCancel(ctx)
 	defer watcher.Wait()
 	defer stop()
-	what := fmt.Sprintf("is reorganizing table %s, with %d more to follow", t.Name, remaining)
 	s.Work.Store(&model.Work{What: what})
 	watcher.Go(func() { s.watchNewGroups(watching, db, what) })
-
-	err = s.WithTriggersHeld(ctx, db, t.Name, func() error { return s.moveRows(ctx, conn, t) })
-	if err == nil { // if this fails, later inserts reuse the space
-		_, _ = conn.ExecContext(ctx, "OPTIMIZE TABLE "+t.Name.String())
+	err = s.WithTriggersHeld(ctx, db, table, func() error { return change(conn) })
+	if err == nil && !workdir.Exists(s.Path(AttemptFile)) { // if this fails, later inserts reuse the space
+		_, _ = conn.ExecContext(ctx, "OPTIMIZE TABLE "+table.String())
 	}
 	return err
 }
 
 // moveRows runs REORGANIZE PARTITION, and records the attempt unless it has done no harm.
-func (s *Reorganizer) moveRows(ctx context.Context, conn *sql.Conn, t Table) error {
-	record := Attempt{t.ID, "the reorganization of table " + t.Name.String() + " was interrupted"}
+func (s *Reorganizer) moveRows(ctx context.Context, db *sql.DB, conn *sql.Conn, t Table) error {
+	record := Attempt{TableID: t.ID, Table: t.Name, Began: time.Now(), Failure: "the reorganization of table " + t.Name.String() + " was interrupted"}
+	var err error
+	if record.DataNodes, err = dataNodesUpFor(ctx, db, 0); err != nil {
+		return local.Blocked(err.Error())
+	}
 	if err := errors.Join(workdir.RemoveIfExists(s.Path(RiskAcceptedFile)), s.WriteRecord(AttemptFile, record)); err != nil {
 		return local.Blocked(err.Error())
 	}
-	_, err := conn.ExecContext(ctx, "ALTER TABLE "+t.Name.String()+" ALGORITHM=INPLACE, REORGANIZE PARTITION")
-	if err == nil {
-		_ = workdir.RemoveIfExists(s.Path(AttemptFile)) // it no longer names an uneven table
+	if _, err = conn.ExecContext(ctx, "ALTER TABLE "+t.Name.String()+" ALGORITHM=INPLACE, REORGANIZE PARTITION"); err == nil {
+		record.Watched = true
+		_, _ = s.WriteRecord(AttemptFile, record), s.closeAttempt(ctx, db, record) // repairLastAttempt tries again
 		return nil
 	}
 	number, failure := sqlrow.ErrorNumber(err), fmt.Errorf("cannot reorganize table %s: %w", t.Name, err)
@@ -228,7 +252,7 @@ func (s *Reorganizer) moveRows(ctx context.Context, conn *sql.Conn, t Table) err
 	return errors.Join(failure, s.WriteRecord(AttemptFile, record))
 }
 
-const erLockWaitTimeout, erLockDeadlock, erAlterNotSupported = 1205, 1213, 1846
+const erLockWaitTimeout, erLockDeadlock, erTemporary, erAlterNotSupported = 1205, 1213, 1297, 1846
 
 var ndbErrorCode = regexp.MustCompile(`Got (?:temporary )?error (\d+) `)
 

@@ -1,8 +1,10 @@
 package sqlnode
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 
 	"ferryman/dbhooks/ndb/internal/local"
@@ -30,8 +32,11 @@ func (s *Reorganizer) DescribeFailedAttempt(in *model.Instance, v local.Snapshot
 	}
 	last := Attempt{Failure: "a reorganization has failed"}
 	_ = s.ReadRecord(AttemptFile, &last) // a damaged record still counts
-	s.KeepDataNodesRunning(in, v, readyDataNodes, RiskAcceptedFile, last.Failure+"; a data node that stops "+
-		"may fail to start again (error 2355) until that table is dropped, or rebuilt with ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY")
+	risk := last.Failure
+	if !last.Misplaced {
+		risk += "; a data node that stops may fail to start again (error 2355) until that table is dropped, or rebuilt"
+	}
+	s.KeepDataNodesRunning(in, v, readyDataNodes, RiskAcceptedFile, risk+" with ALTER TABLE ... ENGINE=NDB, ALGORITHM=COPY")
 }
 
 // KeepDataNodesRunning reports a risk as both a warning and a blocker, which makes the planner stop
@@ -48,24 +53,39 @@ func (s *Reorganizer) KeepDataNodesRunning(in *model.Instance, v local.Snapshot,
 	}
 }
 
-// ForgetRepairedAttempt removes AttemptFile once its table is gone or spans all node groups. A
-// rebuilt table has a new ID.
+// ForgetRepairedAttempt is reviewAttempt for the time between redistributions.
 func (s *Reorganizer) ForgetRepairedAttempt(ctx context.Context, db *sql.DB) {
 	var last Attempt
-	if s.Work.Load() != nil || s.ReadRecord(AttemptFile, &last) != nil || last.TableID == 0 {
-		return
+	if s.reviewing.TryLock() {
+		defer s.reviewing.Unlock()
+		if s.ReadRecord(AttemptFile, &last) == nil && last.TableID != 0 {
+			_ = s.reviewAttempt(ctx, db, last) // the next round tries again
+		}
 	}
+}
+
+// reviewAttempt removes AttemptFile once its table is gone, and closes the attempt once the table
+// spans all node groups. A rebuilt table has a new ID.
+func (s *Reorganizer) reviewAttempt(ctx context.Context, db *sql.DB, last Attempt) error {
 	v, err := s.PlacedSnapshot()
-	if err != nil || s.CheckSchemaChanges(ctx) != nil { // the statement may still be running
-		return
+	if err := cmp.Or(err, s.CheckSchemaChanges(ctx)); err != nil { // the statement may still be running
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, ndbinfo.SelectTimeout)
 	defer cancel()
-	var fragments, groups int // ndbinfo is empty while the data nodes are unreachable
+	var fragments, groups int
 	err = db.QueryRowContext(ctx, "SELECT COUNT(*), COUNT(DISTINCT IF(f.table_id = ?, m.group_id, NULL)) "+
 		"FROM ndbinfo.table_fragments f JOIN ndbinfo.membership m ON m.node_id = f.current_primary",
 		last.TableID).Scan(&fragments, &groups)
-	if err == nil && fragments > 0 && (groups == 0 || groups >= len(v.Topology.Groups())) && s.Work.Load() == nil {
-		_ = workdir.RemoveIfExists(s.Path(AttemptFile)) // the next round tries again
+	switch {
+	case err != nil:
+		return err
+	case fragments == 0:
+		return errors.New("ndbinfo is empty, because the data nodes are unreachable")
+	case groups == 0:
+		return workdir.RemoveIfExists(s.Path(AttemptFile))
+	case groups >= len(v.Topology.Groups()) && !last.Misplaced:
+		return s.closeAttempt(ctx, db, last)
 	}
+	return nil
 }

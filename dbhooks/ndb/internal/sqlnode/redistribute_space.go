@@ -49,37 +49,67 @@ func checkSpace(ctx context.Context, db *sql.DB, t Table) error {
 // lackOfSpace examines the result of spaceOfNodes. It returns what is missing and the remedy, or
 // "".
 func lackOfSpace(nodes []ndbinfo.Row, fullyReplicated bool) string {
-	var holders, memory, disk, capacity int
-	for _, n := range nodes {
-		if n.Number("table_memory") >= 0 {
-			holders, memory, disk = holders+1, memory+n.Number("table_memory"), disk+n.Number("table_disk")
-		}
-		// The estimated use can exceed the size. Whatever one node holds must fit on all nodes.
-		capacity = max(capacity, n.Number("tablespace_size"), n.Number("tablespace_used"))
-	}
-	if holders == 0 {
+	size := sizeOfTable(nodes)
+	if size.holders == 0 {
 		return "no data node reports the table's size"
 	}
-	sharers, moving := len(nodes), len(nodes)-holders
+	sharers, moving := len(nodes), len(nodes)-size.holders
 	if fullyReplicated {
-		sharers, moving = holders, holders
+		sharers, moving = size.holders, size.holders
 	}
 	for _, n := range nodes {
-		lacks := func(what string, need, free int, remedy string) string {
-			return fmt.Sprintf("it needs %s of %s on data node %s, which has %s free; %s", model.Bytes(need).Human(),
-				what, n["node_id"], model.Bytes(max(0, free)).Human(), remedy)
-		}
 		// A moved row is written to its old node's undo log twice: when copied and when deleted.
 		// Double that for the applications, whose updates fail while the undo log is full.
-		undo, freeDisk := 4*n.Number("table_disk")*moving/sharers, capacity-max(0, n.Number("tablespace_used"))
-		switch receives := n.Number("table_memory") < 0; {
-		case undo > 0 && undo > n.Number("free_undo"):
-			return lacks("undo log", undo, n.Number("free_undo"), "run ALTER LOGFILE GROUP ... ADD UNDOFILE")
-		case receives && memory/sharers > n.Number("free_memory"):
-			return lacks("DataMemory", memory/sharers, n.Number("free_memory"), "raise DataMemory or delete rows")
-		case receives && disk/sharers > freeDisk:
-			return lacks("tablespace", disk/sharers, freeDisk, "run ALTER TABLESPACE ... ADD DATAFILE")
+		if undo := 4 * n.Number("table_disk") * moving / sharers; undo > 0 && undo > n.Number("free_undo") {
+			return describeLack(n, "undo log", undo, n.Number("free_undo"), "run ALTER LOGFILE GROUP ... ADD UNDOFILE")
+		}
+		if why := size.lackOfShare(n, sharers); n.Number("table_memory") < 0 && why != "" {
+			return why
 		}
 	}
 	return ""
+}
+
+// lackOfSpaceForCopy is lackOfSpace for a second copy of a table that spans all node groups.
+func lackOfSpaceForCopy(nodes []ndbinfo.Row) string {
+	size := sizeOfTable(nodes)
+	if size.holders == 0 {
+		return "no data node reports the table's size"
+	}
+	for _, n := range nodes {
+		if why := size.lackOfShare(n, size.holders); why != "" {
+			return why
+		}
+	}
+	return ""
+}
+
+// tableSize is a table's size on all data nodes together, and the size of its tablespace on each.
+type tableSize struct{ holders, memory, disk, capacity int }
+
+func sizeOfTable(nodes []ndbinfo.Row) (s tableSize) {
+	for _, n := range nodes {
+		if n.Number("table_memory") >= 0 {
+			s.holders, s.memory, s.disk = s.holders+1, s.memory+n.Number("table_memory"), s.disk+n.Number("table_disk")
+		}
+		// The estimated use can exceed the size. Whatever one node holds must fit on all nodes.
+		s.capacity = max(s.capacity, n.Number("tablespace_size"), n.Number("tablespace_used"))
+	}
+	return s
+}
+
+// lackOfShare returns what data node n lacks to receive one of so many equal shares, or "".
+func (s tableSize) lackOfShare(n ndbinfo.Row, shares int) string {
+	switch freeDisk := s.capacity - max(0, n.Number("tablespace_used")); {
+	case s.memory/shares > n.Number("free_memory"):
+		return describeLack(n, "DataMemory", s.memory/shares, n.Number("free_memory"), "raise DataMemory or delete rows")
+	case s.disk/shares > freeDisk:
+		return describeLack(n, "tablespace", s.disk/shares, freeDisk, "run ALTER TABLESPACE ... ADD DATAFILE")
+	}
+	return ""
+}
+
+func describeLack(n ndbinfo.Row, what string, need, free int, remedy string) string {
+	return fmt.Sprintf("it needs %s of %s on data node %s, which has %s free; %s", model.Bytes(need).Human(),
+		what, n["node_id"], model.Bytes(max(0, free)).Human(), remedy)
 }

@@ -35,6 +35,17 @@ func TestReorganizationDetectsLackOfSpace(t *testing.T) {
 	}
 }
 
+func TestRebuildNeedsRoomForASecondCopy(t *testing.T) {
+	t.Parallel()
+	const nodes = "node_id\ttable_memory\ttable_disk\tfree_memory\n1\t150\t0\t100\n3\t50\t0\t"
+	for free, want := range map[string]string{"100": "", "99": "DataMemory on data node 3"} {
+		got := lackOfSpaceForCopy(ndbinfo.ParseTables(nodes + free + "\n")[0])
+		if !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s bytes are free: got %q, want %q", free, got, want)
+		}
+	}
+}
+
 func TestOnlyEarlyFailuresOfAReorganizationAreHarmless(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
