@@ -86,7 +86,7 @@ func (r *restServer) Status(ctx context.Context) (model.Instance, error) {
 		return model.Instance{}, err
 	}
 	in := model.Instance{PID: v.Process.PID, TLS: r.Certs.Status(v)}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.Cfg.Address+"/0.1.0/health", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.healthAddress()+"/0.1.0/health", nil)
 	if err != nil {
 		return in, err
 	}
@@ -124,7 +124,7 @@ func (r *restServer) Tend(context.Context) error { return r.RenewCertificate() }
 func (r *restServer) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	v, err := r.StartSnapshot()
 	if err == nil && !v.Running() {
-		err = r.writeConfig(ctx, workdir.RESTConfigFile, v, v.Stored.Parameters)
+		err = r.writeConfig(ctx, workdir.RESTConfigFile, v, home, v.Stored.Parameters)
 	}
 	if err != nil {
 		return dbhooks.Command{}, err
@@ -132,7 +132,7 @@ func (r *restServer) Command(ctx context.Context, home string) (dbhooks.Command,
 	return r.LaunchCommand(ctx, v, home, "--config", r.Path(workdir.RESTConfigFile))
 }
 
-func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snapshot, parameters map[string]string) error {
+func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snapshot, home string, parameters map[string]string) error {
 	if requiresTLS(v.Topology, parameters) {
 		return errRESTLacksTLS
 	}
@@ -140,19 +140,34 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v local.Snaps
 	if len(addrs) == 0 {
 		return errors.New("the cluster has no management node")
 	}
-	// The server takes only one management node, so it gets one that answers.
-	status, _ := r.Cluster.Status(ctx, addrs, 0)
-	mgmHost, mgmPort := cluster.SplitAddress(cmp.Or(status.Server, addrs[0]))
+	// The server takes one management node, and makes its connect string of the two fields.
+	last := len(addrs) - 1
+	lastHost, lastPort := cluster.SplitAddress(addrs[last])
+	mgmHosts := strings.Join(append(addrs[:last:last], lastHost), ",")
 	host, port := cluster.SplitAddress(r.Cfg.Bind())
 	host, err := numericHost(ctx, host)
 	if err != nil {
 		return err
 	}
-	root, err := restConfig(parameters, map[string]any{
+	values := map[string]any{
 		"REST.ServerIP": host, "REST.ServerPort": port,
-		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHost, "Port": mgmPort}},
+		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHosts, "Port": lastPort}},
 		"RonDB.NodeIDs": []int{v.Self.ID}, "RonDB.ConnectionPoolSize": 1,
-	})
+	}
+	version, err := r.Programs.ReleaseVersion(ctx, home)
+	if err != nil {
+		return err
+	}
+	if hasProbePort(version) { // a parameter overrides this
+		values["REST.ProbePort"] = defaultProbePort
+		if _, shared := v.Neighbor(RoleREST); shared {
+			values["REST.ProbePort"] = port + 1
+		}
+	}
+	root, err := restConfig(parameters, values)
+	if err == nil {
+		err = r.checkProbePort(root, v.Running())
+	}
 	if err != nil {
 		return err
 	}
@@ -202,7 +217,7 @@ func (r *restServer) checkConfig(ctx context.Context, v local.Snapshot, home str
 	const name = "ferryman-rest.check.json"
 	program, err := r.Programs.Server(home)
 	if err == nil {
-		err = r.writeConfig(ctx, name, v, parameters)
+		err = r.writeConfig(ctx, name, v, home, parameters)
 	}
 	if err != nil {
 		return err

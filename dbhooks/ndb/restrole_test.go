@@ -64,3 +64,13 @@ func TestRESTServerDoesNotGetTheConsentToRondis(t *testing.T) {
 		t.Errorf("got the configuration %s", text)
 	}
 }
+
+func TestProbePortFollowsTheRelease(t *testing.T) {
+	for version, want := range map[string]bool{
+		"24.10.15": false, "25.10.18": false, "25.10.19": true, "26.02.10": false, "26.02.11": true, "26.04.1": false, "26.05.0": true,
+	} {
+		if hasProbePort(version) != want {
+			t.Errorf("%s: got %t", version, !want)
+		}
+	}
+}

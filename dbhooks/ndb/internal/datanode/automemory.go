@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"ferryman/dbhooks/ndb/internal/cluster"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/local"
 	"ferryman/dbhooks/ndb/internal/option"
@@ -98,7 +97,7 @@ func (d *MemoryCheck) checkAutomaticMemory(v local.Snapshot, own configini.Param
 	if wasAutomatic && next == current || total == 0 {
 		return nil // it has worked, or nothing is known
 	}
-	if other, shared := neighbor(v, product.RoleData); shared && next.takesWholeHost() && (v.Launch.ID != 0 || !v.Running()) {
+	if other, shared := v.Neighbor(product.RoleData); shared && next.takesWholeHost() && (v.Launch.ID != 0 || !v.Running()) {
 		return fmt.Errorf("by default RonDB takes all of a host's memory, but data node %d is on the same "+
 			"host; set TotalMemoryConfig", other.ID)
 	}
@@ -128,7 +127,7 @@ func (d *MemoryCheck) Warnings(v local.Snapshot) []string {
 		return nil
 	}
 	for _, role := range []string{product.RoleData, product.RoleSQL, product.RoleREST} {
-		if other, shared := neighbor(v, role); shared {
+		if other, shared := v.Neighbor(role); shared {
 			return []string{fmt.Sprintf("the data node takes nearly all of its host's memory, although %s node %d "+
 				"runs there too; set TotalMemoryConfig, or the kernel may kill one of them", role, other.ID)}
 		}
@@ -146,14 +145,4 @@ func (d *MemoryCheck) pageBufferAdvice(v local.Snapshot) string {
 	}
 	return "RonDB gives all memory beyond DataMemory to a page cache that only Disk Data tables use; " +
 		"set DiskPageBufferMemory, for example to 64M, or remove DataMemory"
-}
-
-// neighbor returns another service of a role on this service's host.
-func neighbor(v local.Snapshot, role string) (model.Placement, bool) {
-	for _, p := range v.Topology.OfRole(role) {
-		if v.Self.ID != 0 && p.ID != v.Self.ID && cluster.HostOf(p.Address) == cluster.HostOf(v.Self.Address) {
-			return p, true
-		}
-	}
-	return model.Placement{}, false
 }

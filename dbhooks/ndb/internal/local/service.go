@@ -224,3 +224,13 @@ func FirstOf(all []string, few int) string {
 	}
 	return strings.Join(all, ", ")
 }
+
+// Neighbor returns another service of a role on this service's host.
+func (v Snapshot) Neighbor(role string) (model.Placement, bool) {
+	for _, p := range v.Topology.OfRole(role) {
+		if v.Self.ID != 0 && p.ID != v.Self.ID && cluster.HostOf(p.Address) == cluster.HostOf(v.Self.Address) {
+			return p, true
+		}
+	}
+	return model.Placement{}, false
+}
