@@ -129,6 +129,8 @@ type Instance struct {
 	// StartedWithTLS says what the address of a running server without data serves, if only a
 	// restart changes that. It is nil for any other server.
 	StartedWithTLS *bool `json:"startedWithTLS,omitempty"`
+	// Fits are the parameters that a database would need on this host, while there is no Topology.
+	Fits []Fit `json:"fits,omitempty"`
 	// Upkeep lists the destructive maintenance tasks that the instance needs.
 	Upkeep []Upkeep `json:"upkeep,omitempty"`
 	// Crashed is when the server last began a crash recovery of its own, without having exited.
@@ -161,6 +163,8 @@ type Instance struct {
 	// CommitsStalled reports that commits have made no progress for several seconds, although the
 	// instance accepts them. It causes no repair or failover.
 	CommitsStalled bool `json:"commitsStalled,omitempty"`
+	// StalledFor is how long ago those commits last made progress, if the engine knows.
+	StalledFor Duration `json:"stalledFor,omitempty"`
 	// CommitDelay is how long commits keep waiting for synchronous replicas, if that is a second or
 	// more. It causes no repair or failover.
 	CommitDelay Duration `json:"commitDelay,omitempty"`

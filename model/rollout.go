@@ -251,6 +251,8 @@ type Transition struct {
 	History string `json:"history,omitempty"`
 	// Topology accompanies TransitionTopology.
 	Topology *Topology `json:"topology,omitempty"`
+	// RoleDefaults is for TransitionRoleDefaults.
+	RoleDefaults map[string]string `json:"roleDefaults,omitempty"`
 	// Phase accompanies TransitionMajor.
 	Phase MajorPhase `json:"phase,omitempty"`
 	// Maintenance accompanies TransitionWant to maintenance.

@@ -137,6 +137,9 @@ type State struct {
 	Pass      *HostPass  `json:"pass,omitempty"`
 	HostsHalt *HostsHalt `json:"hostsHalt,omitempty"`
 	Shutdown  *Shutdown  `json:"shutdown,omitempty"`
+	// RoleDefaults are the parameters, keyed as by RoleParameter, that were chosen to fit the hosts
+	// of a new database. The desired state overrides them. It requires FormatRonDB.
+	RoleDefaults map[string]string `json:"roleDefaults,omitempty"`
 	// DatabaseCA is nil until database.tls.managed is in effect. It requires FormatDatabaseCA.
 	DatabaseCA *DatabaseCA `json:"databaseCA,omitempty"`
 	// PoolerPause is set around a planned interruption of the primary.
@@ -240,7 +243,7 @@ func (s State) Desired(p Part) Goal {
 	case PartDatabase:
 		k.Target = d.Database.Target()
 		k.Target.RestartGeneration += s.Restarts
-		k.Target = s.withArchiving(k.Target)
+		k.Target = s.withRoleDefaults(s.withArchiving(k.Target))
 		k.Release = d.Releases[ReleaseKey(d.Database.Engine, k.Target.Version)]
 		k.Releases, k.Template, k.Packages = d.roleReleases(), d.Provisioning.Template, d.ExtraPackages()
 	}

@@ -44,6 +44,9 @@ type Topology struct {
 	// SecuresClients reports that the services for clients refuse plaintext, unless their
 	// parameters say otherwise. It is fixed likewise, and requires FormatDefaultTLS.
 	SecuresClients bool `json:"securesClients,omitempty"`
+	// Zones numbers the zones of a database that was created in several, from 1. A zone keeps its
+	// number. It requires FormatRonDB.
+	Zones []string `json:"zones,omitempty"`
 	// Reserved are the IDs of an adopted database's clients. No new service gets one of them.
 	Reserved []int `json:"reserved,omitempty"`
 	// Services are ordered by ID.

@@ -35,6 +35,9 @@ func (r report) roleTables(p *page) {
 		if slices.ContainsFunc(t.Roles, func(role model.RoleTraits) bool { return role.Arbitrates }) {
 			p.line(text{"Arbitrator ", dim}, r.arbitrator())
 		}
+		if fitted := describeRoleDefaults(r.State); fitted != "" {
+			p.line(text{"Fitted to the hosts ", dim}, text{s: fitted})
+		}
 		p.line()
 	}
 	var rows [][]text
@@ -208,4 +211,19 @@ func (r report) placedName(node model.NodeID, slot string) string {
 		return r.name(node)
 	}
 	return r.name(node) + "/" + slot
+}
+
+// describeRoleDefaults lists the parameters that Ferryman has chosen, or returns "".
+func describeRoleDefaults(s model.State) string {
+	var parts []string
+	for _, role := range s.Topology.Roles {
+		var settings []string
+		for name, value := range model.ParametersOf(s.RoleDefaultsInEffect(), role.Name) {
+			settings = append(settings, name+"="+value)
+		}
+		if slices.Sort(settings); len(settings) > 0 {
+			parts = append(parts, role.Name+": "+strings.Join(settings, " "))
+		}
+	}
+	return strings.Join(parts, "; ")
 }

@@ -370,6 +370,7 @@ var transitions = map[model.TransitionKind]string{
 	model.TransitionWayBack:         "record whether the way back is complete",
 
 	model.TransitionUnreplicated:       "record the data that only NODE has",
+	model.TransitionRoleDefaults:       "fit the parameters to the hosts",
 	model.TransitionReplicateByDefault: "replicate new tables by default",
 }
 

@@ -95,6 +95,8 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	switch critical := whyCritical(c, &d.Topology); {
 	case ready < doc.Nodes:
 		ch.wait("topology", "", "the database will be created when all %d nodes are ready (%d so far)", doc.Nodes, ready)
+	case !maps.Equal(roleDefaults(c), c.State.RoleDefaults):
+		ch.transition(model.Transition{Kind: model.TransitionRoleDefaults, RoleDefaults: roleDefaults(c)})
 	case len(missing) > 0:
 		ch.add(spares.explain(describeMissing(missing)).Prefixed("the database cannot be created: ").Wait(""))
 		spares.run(c, ch, facts.LayoutDraft{})
@@ -104,6 +106,8 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	case spares.pending(d) != "":
 		ch.wait("topology", "", "the database cannot be created yet: %s", spares.pending(d))
 		spares.run(c, ch, d)
+	case len(c.State.RoleDefaults) > 0 && c.State.Stale(): // the services start with the rollout's goal
+		ch.wait("topology", "", "the database will be created once a rollout has the parameters that fit its hosts")
 	default:
 		ch.commit(d, "the database services were assigned to hosts: %s", describePlacements(d.Services))
 	}

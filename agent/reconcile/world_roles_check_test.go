@@ -171,6 +171,8 @@ func (w *world) unsettledRoles(reverted bool) string {
 				return name + " runs " + p.launched.Version
 			case !reverted && p.config.parameters[p.tier+"/p"] != want.Parameters[p.tier+"/p"]:
 				return name + " runs other parameters"
+			case p.tier == tierData && p.config.parameters[tierData+"/memory"] == "":
+				return name + " runs without the parameter that fits the hosts"
 			}
 		}
 	}

@@ -333,6 +333,9 @@ func (w *world) shownRoles(n *simNode) (out []model.ServiceStatus) {
 		case n.running[p.tier] != nil && n.running[p.tier].step.Op == model.OpRedistribute:
 			in.Work = &model.Work{What: "is redistributing", Done: model.Bytes(time.Hour - w.unmoved)}
 		}
+		if size := uint64(n.name[len(n.name)-1]); n.topology == nil && p.tier == tierData {
+			in.Fits = []model.Fit{{Name: "memory", Value: fmt.Sprint(size), Size: size}}
+		}
 		if p.running {
 			in.Version = p.launched.Version
 			in.Membership = &model.Membership{

@@ -56,8 +56,14 @@ func changeTopology(tx *txn.Tx, t model.Transition) error {
 func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 	if old := tx.State.Topology; old != nil {
 		next.ReplicatesByDefault, next.TLS, next.SecuresClients = old.ReplicatesByDefault, old.TLS, old.SecuresClients
+		if next.Zones = nil; len(old.Zones) > 0 {
+			next.Zones = withZonesOf(old.Zones, next.Services)
+		}
 	} else if !next.Adopted && tx.State.Format >= model.FormatSafeDefaults {
 		next.ReplicatesByDefault = true
+		if zones := withZonesOf(nil, next.Services); len(zones) > 1 && tx.State.Format >= model.FormatRonDB {
+			next.Zones = zones
+		}
 		if a := tx.State.Accepted; a != nil {
 			secures := builtin.Resolve(a.Document.Database.Engine).SecuresNodes
 			next.TLS = secures != nil && secures(a.Document.Database, tx.State.Format)
@@ -65,6 +71,27 @@ func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 		}
 	}
 	return &next
+}
+
+// withZonesOf returns known, followed by the other zones of the services.
+func withZonesOf(known []string, services []model.Placement) []string {
+	for _, p := range services {
+		if p.Zone != "" && !slices.Contains(known, p.Zone) {
+			known = append(slices.Clip(known), p.Zone)
+		}
+	}
+	return known
+}
+
+// changeRoleDefaults applies TransitionRoleDefaults.
+func changeRoleDefaults(tx *txn.Tx, defaults map[string]string) error {
+	if tx.State.Format < model.FormatRonDB || tx.State.Initialised {
+		return txn.Refuse("parameters are fitted to the hosts only before the database is created")
+	}
+	tx.State.RoleDefaults = defaults
+	tx.Event("topology", model.EventTopologyChanged, "", 0, false,
+		"parameters were chosen to fit the smallest host; `ferryman status` lists them")
+	return nil
 }
 
 // recordAdoptedParameters gives an adopted database its first complete version: the hosts' programs

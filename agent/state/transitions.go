@@ -99,6 +99,8 @@ func applyTransition(tx *txn.Tx, t model.Transition) error {
 		return major.RecordWayBack(tx, t.Reason)
 	case model.TransitionTopology:
 		return changeTopology(tx, t)
+	case model.TransitionRoleDefaults:
+		return changeRoleDefaults(tx, t.RoleDefaults)
 	case model.TransitionUnreplicated, model.TransitionReplicateByDefault:
 		return recordUnreplicated(tx, t)
 	case model.TransitionDemoteCluster:

@@ -59,6 +59,9 @@ func writesOnTopology(r model.Report) model.Writes {
 		case in.Running && in.Writable && in.CommitsStalled:
 			unavailable = writesUnavailable("commits-stalled", "commits on %s node %s have stalled; "+
 				"a data node may be unreachable or overloaded", p.Role, p.Host)
+			if in.StalledFor > 0 {
+				unavailable.Since = r.Time.Add(-in.StalledFor.Std())
+			}
 		case in.Running && in.Writable && in.Refuses == "" && in.ReadOnly == "" && in.Saturated != "":
 			unknown = writesUnknown(model.CodeSaturated, "%s node %s serves only existing sessions: %s",
 				p.Role, p.Host, in.Saturated)

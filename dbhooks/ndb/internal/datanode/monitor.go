@@ -54,6 +54,9 @@ func (d *Monitor) Status(ctx context.Context) (model.Instance, error) {
 	in.Warnings = slices.Concat(d.Exits.Failures(v, id).Warnings(v, workdir.Exists(d.Path(CopyingFile))),
 		d.Memory.Warnings(v), d.Space.Warnings(in.Detail.Disk), d.Notes(RestoreNotesFile))
 	in.Advice = slices.DeleteFunc([]string{d.Memory.pageBufferAdvice(v), d.Seen.Load().Unpurged}, func(text string) bool { return text == "" })
+	if v.Topology == nil {
+		in.Fits = d.Memory.fits(in.Detail.Disk)
+	}
 	if !v.Running() {
 		in.Reason, in.LastError = "the data node is not running", d.Exits.WhyExited(v, id)
 		if why := d.Rebuilder.WhyUnusable(v, id); why != "" {

@@ -108,6 +108,7 @@ func (s *Generator) Generate(t *model.Topology, parameters map[string]string) (*
 	}
 	addPoolSlots(config, t, max(option.PoolSize(option.ServerOptions(parameters)), workdir.ReadNumber(s.Path(UsedPoolFile))))
 	addSpareSlots(config, t)
+	addLocationDomains(config, t)
 	// RonDB's running nodes learn a new host, but keep the port and the direction of each
 	// connection.
 	if !s.Product.RonDB {
@@ -116,6 +117,21 @@ func (s *Generator) Generate(t *model.Topology, parameters map[string]string) (*
 		keepAdoptedPorts(config, adopted)
 	}
 	return config, nil
+}
+
+// addLocationDomains gives each node the number of its zone, so that it prefers to read there. A
+// slot of a connection pool is known by its host.
+func addLocationDomains(config *configini.Config, t *model.Topology) {
+	const name, maxDomains = "LocationDomainId", 16
+	for _, n := range config.Nodes {
+		i := slices.IndexFunc(t.Services, func(p model.Placement) bool { return cluster.HostOf(p.Address) == n.Host })
+		if _, chosen := config.Value(n, name); chosen || i < 0 || !config.Active(n) {
+			continue
+		}
+		if domain := slices.Index(t.Zones, t.Services[i].Zone) + 1; domain > 0 && domain <= maxDomains {
+			n.Params[name] = strconv.Itoa(domain)
+		}
+	}
 }
 
 func addSpareSlots(config *configini.Config, t *model.Topology) {

@@ -54,6 +54,17 @@ func (w *epochWatch) Stalled(now time.Time, interval time.Duration, read func() 
 	return w.samples >= minEpochSamples && w.last.Sub(w.first) >= interval+EpochDelayLimit
 }
 
+// StalledFor returns how long ago the epochs last advanced, or zero if they are unknown. A stall
+// is noticed only seconds after that.
+func (w *epochWatch) StalledFor(now time.Time) model.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if since := now.Sub(w.first); w.epochs != "" && since < 2*StallGrace { // older ones predate an absence
+		return model.Duration(since)
+	}
+	return 0
+}
+
 // ReadEpochs returns "" if the epochs are unknown, which is no evidence of a stall.
 func ReadEpochs(ctx context.Context, db *sql.DB) string {
 	ctx, cancel := context.WithTimeout(ctx, epochTimeout)

@@ -110,6 +110,7 @@ func (s *Monitor) Status(ctx context.Context) (model.Instance, error) {
 	}
 	tableLocked, recreating := IsRenewed(s.Path(LockedFile)), s.Recreator.IsPending(v)
 	if in.Writable = !in.Drained && !v.Incomplete && !tableLocked && !recreating; in.CommitsStalled {
+		in.StalledFor = s.Epochs.StalledFor(time.Now())
 		return in, nil
 	}
 	in.Healthy, in.Detail.Node.State = true, "CONNECTED"
@@ -127,7 +128,9 @@ func (s *Monitor) Status(ctx context.Context) (model.Instance, error) {
 			"for example because a local table has the same name; see its error log", n))
 	}
 	interval := max(epochInterval(v.Stored.Parameters), epochInterval(v.Launch.Parameters))
-	in.CommitsStalled = s.Epochs.Stalled(time.Now(), interval, func() string { return ReadEpochs(ctx, db) })
+	if in.CommitsStalled = s.Epochs.Stalled(time.Now(), interval, func() string { return ReadEpochs(ctx, db) }); in.CommitsStalled {
+		in.StalledFor = s.Epochs.StalledFor(time.Now())
+	}
 	in.Blockers = s.ClientBlockers(ctx, v)
 	if in.Work != nil {
 		in.Blockers = append(in.Blockers, "it "+in.Work.What)

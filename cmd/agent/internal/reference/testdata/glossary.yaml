@@ -275,6 +275,8 @@ status:
   role: Either `primary` or `replica`.
   running: The server is running.
   setAside: Preserved data directories, each with `path`, `bytes` and the timestamp `since`.
+  stalledFor: With `commitsStalled`, how long ago commits last made progress, if that is known.
+  fits: Built-in engines only. The parameters that suit this host, before a database with roles is created.
   startedWithTLS: Built-in engines only. Whether the address of a server without data serves TLS, if only a restart changes that.
   streaming: The replica is connected and has finished its initial synchronization.
   syncOf: Addresses of the instances that may act as synchronous replicas.
