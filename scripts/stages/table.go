@@ -91,6 +91,13 @@ func ndbHosts(n int) suite {
 	return s
 }
 
+// rondbHosts is like hosts, with the libraries and the least memory that RonDB needs.
+func rondbHosts(n int) suite {
+	s := hosts(n)
+	s.setup, s.memory, s.typicalLoad = s.setup+" apt=libaio1 apt=libnuma1 apt=libncurses6", "5G", 1
+	return s
+}
+
 // insideHost returns the suite that runs a package's tests inside a host with systemd.
 func insideHost(pkg string) suite {
 	return suite{packages: pkg, setup: "image", wrappers: []string{"host"}}
@@ -382,6 +389,7 @@ var table = []stage{
 	{name: "NDB engine", covers: ndbCode + "^dbhooks/", suite: ndbEngine, split: true, tests: "Real.*",
 		needs: "ndb-restore apt=haproxy"},
 	{name: "RonDB", tier: manual, given: "RONDB_HOME", suite: ndbEngine, tests: "GivenRonDB.*", needs: "ndb-restore"},
+	{name: "RonDB on hosts", tier: manual, given: "RONDB_TARBALLS", suite: rondbHosts(6), split: true, tests: "RonDB.*", needs: "s3 disks"},
 	{name: "NDB clusters", covers: ndbCode + agentCode, suite: e2eAsNobody, split: true, tests: "NDB.*", needs: "ndb apt=knot"},
 	{name: "NDB demo", covers: ndbCode + "demo|sandbox", script: "scripts/lab/demo ndb", needs: "ndb"},
 	{name: "NDB adoption on hosts", covers: ndbCode + hostCode, suite: ndbHosts(3), tests: "NDBAdoption", needs: "disks"},

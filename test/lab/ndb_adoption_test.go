@@ -41,11 +41,12 @@ func handwrittenUnit(command string) string {
 }
 
 // startByHand runs a cluster without Ferryman: management and SQL on n1, data on n2 and n3.
-func (s *ndbCluster) startByHand(t *testing.T) {
+// The script unpack puts the programs into /usr/bin.
+func (s *ndbCluster) startByHand(t *testing.T, config, unpack string) {
 	hosts := labHosts[:3]
 	for _, h := range hosts {
 		s.put(t, h, map[string]string{
-			"/etc/mysql-cluster/config.ini": handwrittenConfig,
+			"/etc/mysql-cluster/config.ini": config,
 			"/etc/mysql/my.cnf": "[mysqld]\nndbcluster\nndb-connectstring=n1\ndatadir=/var/lib/mysql\n" +
 				"socket=/run/mysqld/mysqld.sock\nmysqlx=OFF\nsecure-file-priv=NULL\ninnodb-buffer-pool-size=32M\n",
 			"/etc/systemd/system/ndb_mgmd.service": handwrittenUnit("/usr/bin/ndb_mgmd --nodaemon " +
@@ -54,7 +55,7 @@ func (s *ndbCluster) startByHand(t *testing.T) {
 			"/etc/systemd/system/mysql.service":  handwrittenUnit("/usr/bin/mysqld"),
 		})
 	}
-	s.onEach(t, `tar -C /usr -xzf /srv/ndb-`+s.version+`.tar.gz ./bin
+	s.onEach(t, unpack+`
 		useradd --system --user-group mysql
 		install -d -o mysql -g mysql /var/lib/ndb/data /var/lib/ndb/management /var/lib/mysql
 		systemctl daemon-reload`, hosts...)
@@ -77,7 +78,7 @@ func (s *ndbCluster) startByHand(t *testing.T) {
 // loses power, has its first release rolled back, and gets a new parameter.
 func TestNDBAdoption(t *testing.T) {
 	s := newNDBCluster(t)
-	s.startByHand(t)
+	s.startByHand(t, handwrittenConfig, "tar -C /usr -xzf /srv/ndb-"+s.version+".tar.gz ./bin")
 	processes := func() (all []string) {
 		for _, h := range labHosts[:3] {
 			all = append(all, s.run(t, h, "pgrep -d ' ' -x 'ndb_mgmd|ndbmtd|mysqld'"))

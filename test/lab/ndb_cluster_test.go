@@ -45,6 +45,7 @@ const ndbDesired = "/etc/ferryman/desired.yaml"
 // ndbCluster is a lab whose hosts run NDB Cluster as docs/ndb/getting-started.md sets it up.
 type ndbCluster struct {
 	labCluster
+	engine        string
 	releases      string // as built by scripts/ndb-releases
 	version, next string
 	load          *sqlLoad
@@ -56,7 +57,7 @@ type ndbCluster struct {
 
 func newNDBCluster(t *testing.T) *ndbCluster {
 	t.Helper()
-	s := &ndbCluster{labCluster: newLabCluster(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
+	s := &ndbCluster{labCluster: newLabCluster(t), engine: "ndb", releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
 	s.wait = ndbWait
 	s.sqlHosts, s.dataHosts = [2]string{"n1", "n4"}, [2]string{"n2", "n3"}
 	tarballs, _ := filepath.Glob(filepath.Join(s.releases, "ndb-*.tar.gz"))
@@ -215,10 +216,12 @@ func (s *ndbCluster) editDesired(t *testing.T, edits ...string) uint64 {
 // services run the given version.
 func (s *ndbCluster) settle(t *testing.T, version string) model.Report {
 	t.Helper()
-	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
-	generation := uint64(numbersIn(regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text))[0])
+	var generation uint64 // stays zero after quickstart, whose commands wait for the acceptance
+	if path := "/run/lab/n2/root" + ndbDesired; harness.Exists(path) {
+		generation = uint64(numbersIn(regexp.MustCompile(`(?m)^generation: \d+$`).FindString(harness.ReadFile(t, path)))[0])
+	}
 	return s.await(t, "the cluster has settled", func(r model.Report) error {
-		if r.State.Accepted == nil || r.State.Accepted.Document.Generation != generation {
+		if r.State.Accepted == nil || generation != 0 && r.State.Accepted.Document.Generation != generation || r.State.Stale() {
 			return fmt.Errorf("generation %d has not been accepted", generation)
 		}
 		if err := ndbSettled(r); err != nil {
@@ -292,9 +295,9 @@ func pids(r model.Report) map[int]int {
 	return all
 }
 
-// tool returns a shell pattern for a program of the first release on a host.
+// tool returns a shell word for a program of the first release on a host.
 func (s *ndbCluster) tool(name string) string {
-	return "/var/lib/ferryman/releases/releases/ndb/" + s.version + "-*/bin/" + name
+	return "$(find /var/lib/ferryman/releases/releases/" + s.engine + "/" + s.version + "-* -path '*/bin/" + name + "' | head -n 1)"
 }
 
 // ndbCertificate lets a tool on a data host use the node's certificate, if there is one.
