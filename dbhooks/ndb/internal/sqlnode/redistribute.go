@@ -70,7 +70,7 @@ type Attempt struct {
 	DataNodes int             `json:"dataNodes,omitempty"` // that were started then
 	// Watched reports that this agent has seen the statement succeed, and so knows when it ended.
 	Watched bool `json:"watched,omitempty"`
-	// Misplaced reports that the statement has succeeded, and a data node has failed since it began.
+	// Misplaced reports that the statement has succeeded, but a data node has failed.
 	Misplaced bool `json:"misplaced,omitempty"`
 }
 
