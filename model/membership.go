@@ -52,6 +52,9 @@ func (s State) Admits(name, key string, now time.Time) bool {
 	})
 }
 
+// FormatRepeatedRenewal is the first state format that has Renewal.Again.
+const FormatRepeatedRenewal = 8
+
 // Renewal is a rotation of all members' keys. First each member announces its next key, then each
 // starts to use it, and finally the old keys are revoked.
 type Renewal struct {
@@ -59,6 +62,8 @@ type Renewal struct {
 	At time.Time `json:"at"`
 	// Use reports that every member's next key is known, so members may start to use them.
 	Use bool `json:"use,omitempty"`
+	// Again starts another rotation when this one is complete. It requires FormatRepeatedRenewal.
+	Again bool `json:"again,omitempty"`
 }
 
 // Renewing returns the names of the members that have not finished the current phase of a key

@@ -136,6 +136,10 @@ func advanceKeyRenewal(tx *txn.Tx) error {
 			tx.State.Members[id] = m
 		}
 	}
+	if done := tx.State.Renewal; done.Again {
+		tx.State.Renewal = &model.Renewal{By: done.By, At: tx.At}
+		return nil
+	}
 	tx.State.Renewal = nil
 	tx.Event("member", model.EventKeysRotated, "", 0, false,
 		"key rotation is complete; the old keys are no longer accepted")

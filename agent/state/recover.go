@@ -98,11 +98,16 @@ func repeatRevocations(tx *txn.Tx, m recovery.Missed) {
 }
 
 // repeatRotations begins the missed rotations again, because their new secrets are lost and the old
-// ones may have been stolen. It uses no record that the last release lacks.
+// ones may have been stolen.
 func repeatRotations(tx *txn.Tx, r Recovery) error {
 	s := &tx.State
 	if r.Missed.Keys && s.Renewal == nil {
 		s.Renewal = &model.Renewal{By: r.By, At: tx.At}
+	} else if r.Missed.Keys && s.Format >= model.FormatRepeatedRenewal {
+		// A later rotation may have replaced the keys that this one brings. It must still finish,
+		// because members may already use them.
+		again := *s.Renewal
+		again.Again, s.Renewal = true, &again
 	}
 	if ca := s.DatabaseCA; ca != nil && (r.Missed.DatabaseCA || ca.Rotating) { // the key of Next may be lost too
 		if err := changeCA(tx, model.Member{}, model.Request{Kind: model.RequestRotateCA}); err != nil {

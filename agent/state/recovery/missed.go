@@ -59,7 +59,9 @@ func (p *Proposal) FindMissed(last model.Report) (m Missed) {
 	if cmp.Or(cmp.Compare(last.View.Term, kept[0].Term), cmp.Compare(reported.LastEvent, own.LastEvent)) < 0 {
 		return m
 	}
-	m.DatabaseCA = own.DatabaseCA != nil && len(without(reported.DatabaseCA.Trusted(), own.DatabaseCA.Trusted())) > 0
+	if ca := reported.DatabaseCA; ca != nil && own.DatabaseCA != nil { // a rotation may not have its new CA yet
+		m.DatabaseCA = ca.Rotating || len(without(ca.Trusted(), own.DatabaseCA.Trusted())) > 0
+	}
 	for id, member := range own.Members {
 		if now, stays := reported.Members[id]; stays && !member.Foreign {
 			m.OldKeys = append(m.OldKeys, without(member.Keys, now.AllKeys())...)

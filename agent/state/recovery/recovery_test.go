@@ -95,6 +95,7 @@ func TestFindMissed(t *testing.T) {
 		{"a finished one", func(s *model.State) { s.Members["n2"] = model.Member{Keys: []string{"new"}} },
 			recovery.Missed{Keys: true, OldKeys: []string{"key-n2"}}},
 		{"a new CA", func(s *model.State) { s.DatabaseCA.Next = "new" }, recovery.Missed{DatabaseCA: true}},
+		{"a request for one", func(s *model.State) { s.DatabaseCA.Rotating = true }, recovery.Missed{DatabaseCA: true}},
 		{"an older report", func(s *model.State) { s.DatabaseCA.Current, s.LastEvent = "older", 9 }, recovery.Missed{}},
 		{"another cluster", func(s *model.State) { s.Cluster, s.Outcasts = "orders-2", stolen }, recovery.Missed{}},
 	} {

@@ -131,8 +131,12 @@ func checkCopies(c *facts.Cluster, a Action, n upgrade.Node) upgrade.Gate {
 		return checkRemoval(c, n)
 	case !c.SinglePrimary || n.Primary || len(n.Member.Services) == 0 || c.State.Standby != nil || a.Kind == Shutdown:
 	case facts.IsAheadOfPrimary(c, n):
+		force := remedy.ForceFailover(n.Name())
+		if primary, _ := c.Node(c.State.Primary.Node); !primary.View.Reachable {
+			force = remedy.ReplacePrimary(primary.Name(), n.Name())
+		}
 		return upgrade.Closed("no-primary", "%s has writes that the restarted primary lacks, and could lose them", n.Name()).
-			With(remedy.Wait("wait for the switchover"), remedy.ForceFailover(n.Name()).If("that keeps failing"))
+			With(remedy.Wait("wait for the switchover"), force.If("that keeps failing"))
 	case a.Kind == Wipe && a.Purpose == Request && !c.PrimaryService().Current().Writable:
 		return upgrade.Closed("no-primary", "the primary is not accepting writes, so the data on %s may be needed for a failover",
 			n.Name()).With(fixPrimary)
