@@ -42,7 +42,11 @@ const (
 func (m *membershipTest) publish(t *testing.T, nodes int) {
 	t.Helper()
 	m.generation++
-	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, tls: {managed: false}, failover: {mode: automatic}}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes)})
+	plaintext := "tls: {managed: false}, "
+	if m.released != "" { // the first release rejects the key, and its clusters stay without TLS
+		plaintext = ""
+	}
+	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, %sfailover: {mode: automatic}}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes, plaintext)})
 	m.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
 }
 
