@@ -17,7 +17,7 @@ import (
 // CPU weights, on the scale of cgroup v2. Nice values would not do: with autogrouping they apply
 // only within a session, and servers start their own.
 const (
-	weightBackground = 20 // enough to keep lint's downloads from timing out
+	weightBackground = 20
 	weightNormal     = 100
 	weightHigh       = 800
 )

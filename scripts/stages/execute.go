@@ -50,7 +50,7 @@ func (e *execution) run(ctx context.Context) (err error) {
 
 func (e *execution) weight() int {
 	switch {
-	case e.alone && !e.onHosts():
+	case e.alone && !e.onHosts(), e.background && e.tier == core:
 		return weightNormal
 	case e.background:
 		return weightBackground
@@ -77,7 +77,7 @@ func (e *execution) environment(ctx context.Context) ([]string, error) {
 		env = append(env, strings.Fields(string(vars))...)
 	}
 	if !e.maySkip {
-		env = append(env, "SLOW_TESTS=1")
+		env = append(env, slow)
 	}
 	if e.memory != "" {
 		env = append(env, "FERRYMAN_LAB_MEMORY="+e.memory)
@@ -137,7 +137,7 @@ func (e *execution) goTest(root string) []string {
 		run += "/" + e.subtest
 	}
 	args := []string{"go", "test", "-json", "-count=1", "-vet=off", // the lint stage runs vet
-		"-tags=" + e.tag, "-timeout=" + e.timeout().String(), "-run=" + run}
+		"-tags=grpcnotrace," + e.tag, "-timeout=" + e.timeout().String(), "-run=" + run}
 	if e.skip != "" {
 		args = append(args, "-skip="+pattern(e.skip))
 	}

@@ -19,8 +19,8 @@ import (
 
 const usage = `usage: scripts/lab/test [OPTION]... [STAGE[/JOB][/SUBTEST]]...
 
-Runs the named stages, or the core stages if none is named. Most stages need root on Debian 12,
-and install the packages that they lack.
+Runs the named stages, or the core and regular stages if none is named. Most stages need root on
+Debian 12, and install the packages that they lack.
 
 `
 
@@ -28,6 +28,7 @@ var (
 	listFlag     = flag.Bool("list", false, "print the jobs instead of running them")
 	ciFlag       = flag.Bool("ci", false, "select the jobs of CI's next run")
 	previewFlag  = flag.Bool("preview", false, "with --ci, do not count the run, so that the next one selects the same jobs")
+	withinFlag   = flag.Duration("within", time.Hour, "with --ci, the time after which only core jobs may run")
 	recordFlag   = flag.Bool("record", false, "write the timings of the jobs that pass to "+timingsFile)
 	parallelFlag = flag.Int("parallel", 0, "how many stages may run side by side (default 4; 1 for named stages)")
 	allFlag      = flag.Bool("all", false, "select every stage (takes hours)")
@@ -71,7 +72,7 @@ func run() error {
 		_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, 1)}, jobs)
 		return err
 	}
-	jobs := filter(s.all, func(j job) bool { return *allFlag && j.given == "" || *listFlag || j.tier == core })
+	jobs := filter(s.all, func(j job) bool { return *allFlag && j.given == "" || *listFlag || j.tier == core || j.tier == regular })
 	_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, maxParallel)}, jobs)
 	return err
 }
@@ -101,7 +102,7 @@ func (s session) runCI() error {
 	if err != nil {
 		return err
 	}
-	r := runner{parallel: cmp.Or(*parallelFlag, maxParallel), deadline: ciDeadline}
+	r := runner{parallel: cmp.Or(*parallelFlag, maxParallel), deadline: time.Now().Add(*withinFlag)}
 	results, err := s.run(r, selectForCI(s.all, h, changed))
 	if results == nil || *previewFlag {
 		return err
@@ -159,7 +160,7 @@ func printJobs(out io.Writer, jobs []job, parallel int) error {
 		fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", j.name, j.seconds, cpu, cmp.Or(j.reason, j.tier.String()))
 	}
 	automatic := filter(jobs, func(j job) bool { return j.tier != manual })
-	fmt.Fprintf(w, "~ marks an estimate; the core and rotating jobs take ~%.0f min, without setup and compilation\n",
+	fmt.Fprintf(w, "~ marks an estimate; all but the manual jobs take ~%.0f min, without setup and compilation\n",
 		estimate(automatic, parallel).Minutes())
 	return w.Flush()
 }

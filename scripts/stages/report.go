@@ -11,7 +11,7 @@ import (
 // A report sums up a run.
 type report struct {
 	results  []*result
-	deferred []job  // the rotating jobs that did not run, and the manual ones
+	deferred []job  // those that did not run
 	expected []test // each must have run, or belong to a deferred job
 }
 
@@ -47,7 +47,10 @@ func (r report) print(out io.Writer) error {
 		if ran[id] && skip < 0 {
 			continue
 		}
-		later := slices.IndexFunc(r.deferred, func(j job) bool { return !j.maySkip && j.includes(t) })
+		tooSlow := skip >= 0 && strings.Contains(neverRun[skip].detail, slow)
+		later := slices.IndexFunc(r.deferred, func(j job) bool {
+			return j.includes(t) && (!j.maySkip || tooSlow && strings.Contains(j.env, slow))
+		})
 		switch {
 		case later >= 0:
 			postponed++

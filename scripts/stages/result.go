@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -56,6 +57,8 @@ type result struct {
 	outcomes           outcomes
 	setupTime, runTime time.Duration
 	buildCPU, testCPU  time.Duration
+	firstFailure       time.Time // of a test
+	outOfTime          bool      // the run's deadline has ended the job
 }
 
 func (r *result) String() string {
@@ -83,6 +86,7 @@ func (r *result) failures() (lines []string) {
 func (r *result) read(events io.Reader, out io.Writer, verbose bool) error {
 	running := map[string]string{} // output by test
 	fail := func(id, prefix string) {
+		r.firstFailure = cmp.Or(r.firstFailure, time.Now())
 		if !verbose {
 			fmt.Fprint(out, running[id])
 		}

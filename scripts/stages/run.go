@@ -14,7 +14,7 @@ import (
 // A runner runs jobs side by side, and keeps the output of each in a file.
 type runner struct {
 	parallel int
-	deadline time.Duration // a rotating job that would not end by then is left out; zero for none
+	deadline time.Time // after which only core jobs may run; zero for none
 	logDir   string
 	out      io.Writer
 }
@@ -24,9 +24,10 @@ func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 	q, ended, began := queue{waiting: jobs, parallel: r.parallel}, make(chan *result), time.Now()
 	for {
 		q.waiting = filter(q.waiting, func(j job) bool {
-			late := r.deadline > 0 && j.tier == rotating && time.Since(began)+j.duration()*5/4 > r.deadline
+			needs := time.Duration(float64(j.duration()) * 5 / 4 * slowdown(results))
+			late := r.limits(j) && time.Until(r.deadline) < needs
 			if late {
-				fmt.Fprintf(r.out, "== leaving %s for a later run, because this one is behind its estimate\n", j.name)
+				fmt.Fprintf(r.out, "== leaving %s for a later run, because it would not end in time\n", j.name)
 			}
 			return !late
 		})
@@ -41,6 +42,10 @@ func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 		}
 		res := <-ended
 		q.finish(res.job)
+		if res.outOfTime {
+			fmt.Fprintf(r.out, "== leaving %s for a later run, because it has not ended in time\n", res.job.name)
+			continue
+		}
 		results = append(results, res)
 		if r.parallel > 1 {
 			r.printLog(res.job.stage)
@@ -52,7 +57,26 @@ func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 	}
 }
 
+// limits reports whether the deadline applies to j.
+func (r runner) limits(j job) bool { return !r.deadline.IsZero() && j.tier < core }
+
+// slowdown returns how many times the recorded CPU time the jobs have taken, and at least 1.
+func slowdown(results []*result) float64 {
+	var used, recorded float64
+	for _, r := range results {
+		if r.job.cpu > 0 {
+			used, recorded = used+r.testCPU.Seconds(), recorded+float64(r.job.cpu)
+		}
+	}
+	return max(1, used/max(1, recorded))
+}
+
 func (r runner) runJob(ctx context.Context, j job) *result {
+	if r.limits(j) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, r.deadline)
+		defer cancel()
+	}
 	e := execution{job: j, res: &result{job: j}, alone: r.parallel == 1}
 	log, err := os.Create(r.logFile(j.stage))
 	if err == nil {
@@ -62,6 +86,9 @@ func (r runner) runJob(ctx context.Context, j job) *result {
 		}
 		err = e.run(ctx)
 	}
+	// The deadline excuses only the failures that it has caused.
+	failedEarlier := !e.res.firstFailure.IsZero() && e.res.firstFailure.Before(r.deadline)
+	e.res.outOfTime = err != nil && ctx.Err() == context.DeadlineExceeded && !failedEarlier
 	e.res.finish(err, j.subtest != "" && !j.namesTests())
 	return e.res
 }

@@ -20,16 +20,17 @@ type queue struct {
 }
 
 // start marks the jobs that may start now as running, and returns them. A job may overtake one that
-// has to wait, but only a core job overtakes a core job.
+// has to wait, unless that has a higher tier. A background job delays nobody, and overtakes any.
 func (q *queue) start() (started []job) {
 	var waiting []job
-	coreWaits := false
 	for _, j := range q.waiting {
-		if (j.tier == core || !coreWaits) && q.admits(j) {
+		precedes := func(other job) bool { return other.tier > j.tier && other.tier != manual && !other.background }
+		starves := func(other job) bool { return other.tier == core && other.background && j.tier < core }
+		yields := slices.ContainsFunc(waiting, precedes) || slices.ContainsFunc(q.running, starves)
+		if (j.background || !yields) && q.admits(j) {
 			started, q.running = append(started, j), append(q.running, j)
 		} else {
 			waiting = append(waiting, j)
-			coreWaits = coreWaits || j.tier == core && !j.background
 		}
 	}
 	q.waiting = waiting

@@ -10,47 +10,47 @@ import (
 	"time"
 )
 
-const (
-	// ciBudget limits the estimate of a run. A new machine needs the rest of ciDeadline for setup
-	// and compilation.
-	ciBudget = 55 * time.Minute
-	// ciDeadline is when the last job should have ended. A run may take 70 minutes, including the
-	// first compilation in .ci/run.
-	ciDeadline = 64 * time.Minute
-)
+// ciBudget limits the estimate of a run. A new machine needs the rest of CI's 70 minutes for setup
+// and compilation.
+const ciBudget = 55 * time.Minute
 
 // The ranks of rotating jobs, apart from the number of patterns in covers that a change matches.
 const (
 	rankTestChanged = 10 + iota
 	rankWaitedLongest
-	rankFailed
 )
 
-// selectForCI returns the core jobs, and as many rotating jobs as fit in the budget: those that
-// failed when they last ran, the one that has waited longest, those that cover changed files, and
-// then the others. Among equals, the one that has waited longer goes first.
+// selectForCI returns the core jobs, those that failed when they last ran, the regular jobs, and as
+// many rotating jobs as fit in the budget: the one that has waited longest, those that cover
+// changed files, and then the others. Among equals, the one that has waited longer goes first.
 func selectForCI(all []job, h *history, changed map[string][]string) []job {
-	rotation := filter(all, func(j job) bool { return j.tier == rotating })
+	jobs := filter(all, func(j job) bool { return j.tier == core })
+	others := filter(all, func(j job) bool { return j.tier < core })
 	shuffled := func(j job) string { sum := sha256.Sum256([]byte(h.Start + j.name)); return string(sum[:]) }
-	slices.SortFunc(rotation, func(a, b job) int {
+	slices.SortFunc(others, func(a, b job) int {
 		return cmp.Or(cmp.Compare(h.Jobs[a.name].Run, h.Jobs[b.name].Run), cmp.Compare(shuffled(a), shuffled(b)))
 	})
+	for i, j := range others {
+		if h.Jobs[j.name].Failed { // a run must not pass by leaving it out
+			others[i].tier, others[i].reason = core, "failed in its last run"
+			jobs = append(jobs, others[i])
+		}
+	}
+	jobs = append(jobs, filter(others, func(j job) bool { return j.tier == regular })...)
+
+	rotation := filter(others, func(j job) bool { return j.tier == rotating })
 	ranks := map[string]int{}
 	for i, j := range rotation {
 		rank, reason := j.coverage(changed[j.name])
-		if h.Jobs[j.name].Failed {
-			rank, reason = rankFailed, "failed in its last run"
-			rotation[i].tier = core // a run must not pass by leaving it out
-		} else if i == 0 { // or code that changes all the time would starve the other jobs
+		if i == 0 { // or code that changes all the time would starve the other jobs
 			rank, reason = rankWaitedLongest, "has waited longest"
 		}
 		ranks[j.name], rotation[i].reason = rank, reason
 	}
 	slices.SortStableFunc(rotation, func(a, b job) int { return cmp.Compare(ranks[b.name], ranks[a.name]) })
 
-	jobs := filter(all, func(j job) bool { return j.tier == core })
 	for _, j := range rotation {
-		if more := append(slices.Clip(jobs), j); j.tier == core || estimate(more, maxParallel) <= ciBudget {
+		if more := append(slices.Clip(jobs), j); estimate(more, maxParallel) <= ciBudget {
 			jobs = more
 		}
 	}

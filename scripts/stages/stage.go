@@ -7,16 +7,17 @@ import (
 	"sync"
 )
 
-// A tier says when CI runs a stage.
+// A tier says when CI runs a stage. Of the first three, a higher tier starts earlier.
 type tier int
 
 const (
 	rotating tier = iota // when selectForCI finds time for it
+	regular              // unless the machine is too slow to run it after the core stages
 	core                 // always
 	manual               // never: a benchmark, a soak test or a longer variant of another stage
 )
 
-func (t tier) String() string { return [...]string{"rotating", "core", "manual"}[t] }
+func (t tier) String() string { return [...]string{"rotating", "regular", "core", "manual"}[t] }
 
 // A stage is a set of tests, or a script, with the setup that it needs. Its lists are separated by
 // spaces.

@@ -40,7 +40,7 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 	jobs, tests := realJobs(t)
 	for _, one := range tests {
 		runs := func(s stage) bool {
-			counts := s.tier == core || s.given != "" || s.tier == rotating && !s.maySkip || benchmarkOrSoak.MatchString(one.name)
+			counts := s.tier == core || s.tier == regular || s.given != "" || s.tier == rotating && !s.maySkip || benchmarkOrSoak.MatchString(one.name)
 			return counts && s.includes(one)
 		}
 		if !slices.ContainsFunc(table, runs) {
@@ -68,12 +68,13 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 func TestEveryRunCoversEveryEngineAndRelease(t *testing.T) {
 	jobs, _ := realJobs(t)
 	selected := selectForCI(jobs, &history{}, nil)
+	least := core
 	require := func(need, what string, matches func(job) bool) {
 		t.Helper()
 		if !slices.ContainsFunc(selected, func(j job) bool {
-			return j.tier == core && slices.Contains(j.allNeeds(), need) && !j.maySkip && matches(j)
+			return j.tier >= least && slices.Contains(j.allNeeds(), need) && !j.maySkip && matches(j)
 		}) {
-			t.Errorf("no core job that needs %s runs %s", need, what)
+			t.Errorf("no %s job that needs %s runs %s", least, need, what)
 		}
 	}
 	scenario := func(need, name string) {
@@ -84,18 +85,19 @@ func TestEveryRunCoversEveryEngineAndRelease(t *testing.T) {
 			scenario(server, name)
 		}
 	}
-	scenario("image=major", "undo")
-	for _, name := range []string{"UpgradeFromReleaseDuringRollout", "PostgreSQLFromReleaseOnHosts"} {
-		require("release", name, func(j job) bool { return j.tests == name })
-	}
+	test := func(need, name string) { require(need, name, func(j job) bool { return j.tests == name }) }
+	test("release", "UpgradeFromReleaseDuringRollout")
 	for need, name := range map[string]string{
 		"postgresql": "PostgreSQLIsLinearizableUnderPartitions", "disks": "DefaultsLoseNoRow",
 		"image=postgresql": "StoppedAgentsLeavePostgreSQLServing", "image=major": "PoolerQuickStart",
 	} {
-		require(need, name, func(j job) bool { return j.tests == name })
+		test(need, name)
 	}
-	require("release", "MixedAgentVersions", func(j job) bool { return j.tests == "MixedAgentVersions" })
-	require("root", "OpensDataOfEveryRelease", func(j job) bool { return j.tests == "OpensDataOfEveryRelease" })
+	test("release", "MixedAgentVersions")
+	test("root", "OpensDataOfEveryRelease")
+	least = regular
+	scenario("image=major", "undo")
+	test("release", "PostgreSQLFromReleaseOnHosts")
 	if !slices.ContainsFunc(selected, func(j job) bool {
 		return j.tier == core && j.packages == "./..." && j.tests+j.skip+j.flags+j.env == ""
 	}) {
@@ -126,10 +128,10 @@ func TestCIRunsAStageWhoseProgramsAreGiven(t *testing.T) {
 
 func TestEveryRotatingJobFitsBesideTheCore(t *testing.T) {
 	jobs, _ := realJobs(t)
-	always := slices.Clip(filter(jobs, func(j job) bool { return j.tier == core }))
+	always := slices.Clip(filter(selectForCI(jobs, &history{}, nil), func(j job) bool { return j.tier > rotating }))
 	for _, j := range filter(jobs, func(j job) bool { return j.tier == rotating }) {
 		if excess := estimate(append(always, j), maxParallel) - ciBudget; excess > 0 {
-			t.Errorf("%s and the core stages exceed the budget by %s; split the job", j.name, excess)
+			t.Errorf("%s and the core and regular stages exceed the budget by %s; split the job", j.name, excess)
 		}
 	}
 }
@@ -146,7 +148,7 @@ func TestRotationReachesEveryJobWithinTheBudget(t *testing.T) {
 		}
 		if !slices.ContainsFunc(rotation, func(j job) bool { return j.in(selected) && h.Jobs[j.name].Run == 0 }) {
 			waiting := filter(rotation, func(j job) bool { return h.Jobs[j.name].Run == 0 })
-			t.Fatalf("%s does not fit beside the core stages; split it", waiting[0].name)
+			t.Fatalf("%s does not fit beside the core and regular stages; split it", waiting[0].name)
 		}
 		h.add(passing(selected), "")
 	}
@@ -254,6 +256,8 @@ func TestQueue(t *testing.T) {
 	heavy := job{suite: e2e, tier: core, timing: timing{100, 200}}
 	lightCore := job{suite: e2e, tier: core, timing: timing{100, 10}}
 	unisolated := job{timing: timing{100, 10}}
+	heavyRegular := job{suite: e2e, tier: regular, timing: timing{100, 200}}
+	coreBackground := job{background: true, tier: core, timing: timing{100, 100}}
 	background := job{background: true, timing: timing{100, 100}}
 	benchmark := job{suite: e2e, tier: manual, timing: timing{100, 10}}
 	for _, c := range []struct {
@@ -267,6 +271,8 @@ func TestQueue(t *testing.T) {
 		{"one at a time", []job{light, background}, 1, "0", 200},
 		{"load", []job{heavy, light}, 4, "0", 200},
 		{"core first", []job{lightCore, heavy, light, lightCore}, 4, "03", 300},
+		{"regular before rotating", []job{lightCore, heavyRegular, light, background}, 4, "03", 300},
+		{"only core jobs slow down a core job", []job{coreBackground, lightCore, light}, 4, "01", 200},
 		{"shared network", []job{unisolated, unisolated, light}, 4, "02", 200},
 		{"one in the background", []job{heavy, background, background}, 4, "01", 300},
 		{"benchmarks run alone", []job{benchmark, light, background}, 4, "0", 200},
@@ -300,19 +306,48 @@ func TestRunnerKeepsOutputApartAndReportsFailures(t *testing.T) {
 	}
 }
 
-func TestRunnerLeavesOutOnlyRotatingJobsThatWouldEndLate(t *testing.T) {
+func TestOnlyCoreJobsRunAfterTheDeadline(t *testing.T) {
 	t.Chdir("../..")
-	r := runner{parallel: 1, deadline: time.Hour, logDir: t.TempDir(), out: io.Discard}
-	var ran []string
-	for _, res := range r.run(t.Context(), []job{
-		{name: "core", script: "true", tier: core, seconds: 7200},
-		{name: "late", script: "true", seconds: 7200},
-		{name: "short", script: "true", seconds: 1},
-	}) {
-		ran = append(ran, res.job.name)
+	for _, c := range []struct {
+		within time.Duration
+		jobs   []job
+		want   string
+	}{
+		{time.Hour, []job{
+			{name: "core", script: "true", tier: core, seconds: 7200},
+			{name: "regular", script: "true", tier: regular, seconds: 7200},
+			{name: "rotating", script: "true", seconds: 7200},
+			{name: "short", script: "false", seconds: 1},
+		}, "core:true short:false"},
+		{time.Second, []job{
+			{name: "endless", script: "sleep 600", tier: regular},
+			{name: "core", script: "true", tier: core},
+		}, "core:true"},
+	} {
+		r := runner{parallel: 1, deadline: time.Now().Add(c.within), logDir: t.TempDir(), out: io.Discard}
+		var ran []string
+		for _, res := range r.run(t.Context(), c.jobs) {
+			ran = append(ran, fmt.Sprint(res.job.name, ":", res.passed()))
+		}
+		if got := strings.Join(ran, " "); got != c.want {
+			t.Errorf("ran %q, want %q", got, c.want)
+		}
 	}
-	if !slices.Equal(ran, []string{"core", "short"}) {
-		t.Errorf("ran %q", ran)
+}
+
+func TestSlowdown(t *testing.T) {
+	took := func(recorded int, used time.Duration) *result { return &result{job: job{cpu: recorded}, testCPU: used} }
+	for _, c := range []struct {
+		results []*result
+		want    float64
+	}{
+		{nil, 1},
+		{[]*result{took(60, time.Second)}, 1},
+		{[]*result{took(60, time.Minute), took(60, 4*time.Minute), took(0, time.Hour)}, 2.5},
+	} {
+		if got := slowdown(c.results); got != c.want {
+			t.Errorf("got %v, want %v", got, c.want)
+		}
 	}
 }
 
@@ -344,6 +379,8 @@ func TestReport(t *testing.T) {
 		return []*result{res}
 	}
 	skipsA, exit := ran(lenient, nil, "skip TestA", "pass TestB"), errors.New("exit status 1")
+	tooSlow := []*result{{outcomes: outcomes{{"./p TestA", skipped, "set " + slow}}}}
+	withSlow := job{name: "with slow", suite: everything, maySkip: true, env: slow}
 	expected := []test{{pkg: "./p", name: "TestA"}}
 	for _, c := range []struct {
 		results  []*result
@@ -354,6 +391,8 @@ func TestReport(t *testing.T) {
 		{append(ran(strict, nil, "pass TestA"), skipsA...), nil, true, "2 passed, 0 failed, 1 skipped"},
 		{skipsA, []job{{stage: strict}}, true, "deferred test: ./p TestA (s)"},
 		{skipsA, nil, false, "TestA was skipped everywhere: why"},
+		{skipsA, []job{withSlow}, false, "TestA was skipped everywhere: why"},
+		{tooSlow, []job{withSlow}, true, "deferred test: ./p TestA (with slow)"},
 		{ran(lenient, nil, "skip TestA/x", "pass TestA"), nil, false, "TestA/x was skipped everywhere"},
 		{ran(strict, nil, "skip TestA"), []job{{stage: strict}}, false, "skipped in a stage that must run it"},
 		{ran(strict, nil, "pass TestB"), nil, false, "TestA ran in no stage"},

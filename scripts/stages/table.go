@@ -105,6 +105,7 @@ func insideHost(pkg string) suite {
 
 const (
 	long = "FERRYMAN_LONG=1"
+	slow = "SLOW_TESTS=1"
 
 	// Each fault of a host once, on the primary or on one of NDB's data hosts.
 	hostFaults = "FERRYMAN_ACTIONS=copy-host,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"
@@ -145,44 +146,47 @@ const (
 
 // table lists every stage. Core stages start in this order, as far as they fit beside each other.
 var table = []stage{
-	// Core stages.
+	// Core stages. They must fit in CI's 70 minutes on a new machine that needs 2.5 times the
+	// recorded CPU times.
 	{name: "lint", tier: core, background: true, script: "scripts/lint"},
 	{name: "dashboard types", tier: core, background: true, script: "scripts/dashboard check", needs: "npm"},
-	{name: "simulation cases", tier: core, background: true, suite: simulation, tests: "World.+", flags: "-world.seeds=100"},
-	{name: "search", tier: core, background: true, suite: search, flags: "-search.bound=2"},
-	{name: "simulation", tier: core, background: true, suite: simulation, tests: "World", flags: "-world.seeds=3000"},
 	{name: "unit", tier: core, suite: everything, maySkip: true}, // the README's go test ./...
-	{name: "sample engine", tier: core, script: "scripts/sample-engine"},
 	{name: "NDB lifecycle on hosts", tier: core, suite: ndbHosts(4), tests: "NDBLifecycle", needs: "ndb-restore s3",
 		scenarios: lifecycle},
-	{name: "PostgreSQL on hosts", tier: core, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
 	{name: "upgrade from the last release", tier: core, suite: e2e, tests: "UpgradeFromReleaseDuringRollout",
 		needs: "release redis-releases"},
 	{name: "Redis lifecycle", tier: core, suite: e2e, tests: "RedisLifecycle", needs: "redis-releases",
 		scenarios: lifecycle},
 	{name: "PostgreSQL lifecycle", tier: core, suite: e2ePostgresNetwork, tests: "PostgreSQLLifecycle",
 		scenarios: lifecycle, variants: [][2]string{postgres18, postgres15}},
-	{name: "PostgreSQL from the release on hosts", tier: core, suite: postgresHosts,
-		tests: "PostgreSQLFromReleaseOnHosts", needs: "release"},
-	{name: "Redis", tier: core, suite: redisEngine, needs: "redis-releases redis-newer"},
-	{name: "PostgreSQL major upgrade on hosts", tier: core, suite: majorHosts, tests: "MajorUpgradeGuide",
-		scenarios: "undo"},
 	{name: "PostgreSQL without agents on hosts", tier: core, suite: postgresHosts, tests: "StoppedAgentsLeavePostgreSQLServing"},
 	{name: "pooler by quickstart", tier: core, suite: majorHosts, tests: "PoolerQuickStart"},
 	{name: "PostgreSQL loses power on hosts", tier: core, suite: postgresHosts, tests: "DefaultsLoseNoRow", needs: "disks"},
 	{name: "PostgreSQL histories", tier: core, suite: e2ePostgresNetwork,
 		tests: "PostgreSQLIsLinearizableUnderPartitions", variants: [][2]string{postgres15}},
-	{name: "beside a release", tier: core, suite: e2e, tests: "MixedAgentVersions", variants: [][2]string{
-		{"format 7", "release"}, {"format 6", "release=a0bf2c3"}}},
+	{name: "beside the last release", tier: core, suite: e2e, tests: "MixedAgentVersions", needs: "release"},
 	{name: "data of every release", tier: core, suite: e2e, tests: "OpensDataOfEveryRelease", flags: "-parallel=6"},
 	{name: "as another user", tier: core, needs: "root",
 		packages: "./agent/cluster ./agent/identity", wrappers: []string{"as-nobody"}},
 	{name: "as root", tier: core, needs: "root apt=needrestart apt=systemd",
 		packages: "./agent/hooks ./agent/installer ./agent/rpc ./agent/setup"},
-	{name: "clusters", tier: core, suite: e2e, tests: "ClusterLifecycle " + rolloutTests + failoverTests + agentUpgradeTests},
+
+	// Regular stages.
+	{name: "simulation cases", tier: regular, background: true, suite: simulation, tests: "World.+", flags: "-world.seeds=100"},
+	{name: "search", tier: regular, background: true, suite: search, flags: "-search.bound=2"},
+	{name: "simulation", tier: regular, background: true, suite: simulation, tests: "World", flags: "-world.seeds=3000"},
+	{name: "sample engine", tier: regular, script: "scripts/sample-engine"},
+	{name: "PostgreSQL on hosts", tier: regular, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
+	{name: "PostgreSQL from the release on hosts", tier: regular, suite: postgresHosts,
+		tests: "PostgreSQLFromReleaseOnHosts", needs: "release"},
+	{name: "Redis", tier: regular, suite: redisEngine, needs: "redis-releases redis-newer"},
+	{name: "PostgreSQL major upgrade on hosts", tier: regular, suite: majorHosts, tests: "MajorUpgradeGuide",
+		scenarios: "undo"},
+	{name: "beside an older release", tier: regular, suite: e2e, tests: "MixedAgentVersions", needs: "release=a0bf2c3"},
+	{name: "clusters", tier: regular, suite: e2e, tests: "ClusterLifecycle " + rolloutTests + failoverTests + agentUpgradeTests},
 	// Each simulation runs in one goroutine, so it has no races to find.
-	{name: "race", tier: core, suite: everything, maySkip: true, skip: "World.* Search.* ClusterLifecycle",
-		flags: "-race", env: "CGO_ENABLED=1 SLOW_TESTS=1"},
+	{name: "race", tier: regular, suite: everything, maySkip: true, skip: "World.* Search.* ClusterLifecycle",
+		flags: "-race", env: "CGO_ENABLED=1 " + slow},
 
 	// Agents, hosts and packages.
 	{name: "agents on hosts", covers: agentCode + hostCode, suite: hosts(3), split: true, needs: "apt=prometheus disks",
