@@ -47,7 +47,7 @@ func (r report) print(out io.Writer) error {
 		if ran[id] && skip < 0 {
 			continue
 		}
-		tooSlow := skip >= 0 && strings.Contains(neverRun[skip].detail, slow)
+		tooSlow := skip >= 0 && neverRun[skip].detail == needsSlow
 		later := slices.IndexFunc(r.deferred, func(j job) bool {
 			return j.includes(t) && (!j.maySkip || tooSlow && strings.Contains(j.env, slow))
 		})

@@ -23,6 +23,9 @@ const (
 // deferred is the status of a case that only runs with FERRYMAN_LONG, which another job sets.
 const deferred = "deferred"
 
+// needsSlow is the detail of a test that was skipped because it is slow.
+const needsSlow = "it needs " + slow
+
 // An outcome is how one test or subtest ended.
 type outcome struct {
 	id     string // "./package TestName/subtest"
@@ -124,6 +127,8 @@ func (r *result) read(events io.Reader, out io.Writer, verbose bool) error {
 			}
 		case e.Action == skipped && !r.job.maySkip:
 			fail(id, "skipped in a stage that must run it: ")
+		case e.Action == skipped && strings.Contains(running[id], slow):
+			r.outcomes = append(r.outcomes, outcome{id, skipped, needsSlow})
 		case e.Action == passed || e.Action == skipped:
 			r.outcomes = append(r.outcomes, outcome{id, e.Action, summarize(running[id])})
 		default:

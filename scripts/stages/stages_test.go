@@ -364,14 +364,15 @@ func TestASkippedLongCaseNeedsAStageThatRunsIt(t *testing.T) {
 
 func TestReport(t *testing.T) {
 	strict, lenient := stage{name: "s", suite: everything}, stage{maySkip: true}
-	// ran returns the result of events of the form "ACTION TEST".
+	// ran returns the result of events of the form "ACTION TEST [OUTPUT]".
 	ran := func(s stage, err error, events ...string) []*result {
 		var stream strings.Builder
 		for _, e := range events {
-			action, name, _ := strings.Cut(e, " ")
+			action, rest, _ := strings.Cut(e, " ")
+			name, output, _ := strings.Cut(rest, " ")
 			const format = `{"Action":%q,"Package":"ferryman/p","Test":%q,"Output":%q}` + "\n"
 			fmt.Fprintf(&stream, format, "run", name, "")
-			fmt.Fprintf(&stream, format, "output", name, "  why\n")
+			fmt.Fprintf(&stream, format, "output", name, "  why "+output+"\n")
 			fmt.Fprintf(&stream, format, action, name, "")
 		}
 		res := &result{job: job{stage: s}}
@@ -379,7 +380,7 @@ func TestReport(t *testing.T) {
 		return []*result{res}
 	}
 	skipsA, exit := ran(lenient, nil, "skip TestA", "pass TestB"), errors.New("exit status 1")
-	tooSlow := []*result{{outcomes: outcomes{{"./p TestA", skipped, "set " + slow}}}}
+	tooSlow := ran(lenient, nil, "skip TestA "+strings.Repeat("long output ", 500)+slow, "pass TestB")
 	withSlow := job{name: "with slow", suite: everything, maySkip: true, env: slow}
 	expected := []test{{pkg: "./p", name: "TestA"}}
 	for _, c := range []struct {
