@@ -49,10 +49,9 @@ func Waits(s model.State, v model.View, now time.Time, waits []model.Wait) []mod
 	return waits
 }
 
-// withLossConsent returns r with the consent to lose writes, if it is a failover, a revocation or
-// the release of a host that needs one.
+// withLossConsent returns r with the consent to lose writes, if it needs one and implies none.
 func withLossConsent(s model.State, v model.View, now time.Time, r model.Request) model.Request {
-	if r.Kind != model.RequestFailover && r.Kind != model.RequestReleaseHost && !r.Revoke || r.AcceptLoss {
+	if r.Kind == "" || r.Consents().Covers(model.CostLostWrites) {
 		return r
 	}
 	judged := r

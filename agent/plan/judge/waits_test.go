@@ -22,3 +22,14 @@ func TestWaitsAdviseNoRequestThatWouldBeRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitsNameTheConsentToLoseWrites(t *testing.T) {
+	t.Parallel()
+	c := healthy(3)
+	c.State.RetiredHosts = []model.RetiredHost{{Node: "n4", Name: "n4", Kept: "it was the primary"}}
+	w := model.Wait{Reason: "n4 is kept"}.With(remedy.RunFor(model.RequestReleaseHost, "n4"))
+	const want = "n4 is kept; run `ferryman hosts release n4 --accept lost-writes`"
+	if got := judge.Waits(c.State, c.View, now, []model.Wait{*w}); got[0].Reason != want {
+		t.Errorf("got %q, want %q", got[0].Reason, want)
+	}
+}
