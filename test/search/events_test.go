@@ -350,6 +350,9 @@ func (c *cluster) failStep(n int) bool {
 // repair fixes a host, and reports whether it was broken.
 func (c *cluster) repair(n int) bool {
 	h := &c.hosts[n]
+	if h.destroyed {
+		return false
+	}
 	broken := h.agentDown || h.failing != "" || h.full || h.bare
 	if h.failing, h.full, h.bare = "", false, false; h.agentDown {
 		h.boot()

@@ -72,7 +72,7 @@ func (c *cluster) hashHosts(h *hasher) {
 	h.flags(c.view.Self == "", c.view.Self == p.Node, c.isOutsideWindow(), c.expired && c.view.Self == "")
 	for _, n := range c.nodes {
 		host := &c.hosts[n]
-		h.flags(host.off, host.agentDown, host.returns.IsZero(), host.exitsBy.IsZero(), c.view.Nodes[names[n]].Known)
+		h.flags(host.off, host.destroyed, host.agentDown, host.returns.IsZero(), host.exitsBy.IsZero(), c.view.Nodes[names[n]].Known)
 		h.text(string(host.failing), string(c.view.Raft[names[n]]))
 		h.small(int(host.restarts), len(host.staged))
 	}

@@ -248,7 +248,8 @@ func (c *cluster) requireAbilities() {
 // them needs no operator.
 func (c *cluster) isCureDesired() bool {
 	template, p := c.state.Accepted.Document.Provisioning.Template, c.primary()
-	return c.view.Self != "" && template != noLibrary && p.writable && !c.hosts[p.node].agentDown &&
+	held := c.state.Frozen != nil || c.state.Unmanaged != nil // only an operator ends a hold
+	return c.view.Self != "" && !held && template != noLibrary && p.writable && !c.hosts[p.node].agentDown &&
 		!slices.ContainsFunc(c.hosts[:], func(h host) bool { return h.failing != "" || h.full && template != largeDisks })
 }
 

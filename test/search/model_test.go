@@ -106,6 +106,7 @@ type host struct {
 	off, agentDown bool
 	returns        time.Time // zero if only a repair brings it back
 	exitsBy        time.Time // zero unless its agent has announced its stop
+	destroyed      bool      // no repair brings it back
 	late           bool      // its next report is delayed
 	boots          int
 	restarts       uint64

@@ -138,6 +138,13 @@ func scenarios() []scenario {
 		{"members-template-fault", large, clouds, then(largeTemplate, slices.Concat(outages, leaves, leaderChange))},
 		{"members-replace-twice", large, clouds, then(hostFailures, slices.Concat(outages, leaves))},
 
+		{"recovery", quick, clouds, then(recoveries)},
+		{"recovery-lag", core, clouds, then(slices.Concat(laggingReplicas, stalledPair), recoveries)},
+		{"recovery-hold", core, clouds, then(commands("pause", "freeze"), recoveries)},
+		{"recovery-stops", core, clouds[1:], then(agentStops, recoveries)},
+		{"recovery-operation", large, clouds, then(slices.Concat(upgrade, commands("switchover n2", "restart n1", "reinit n2")), recoveries)},
+		{"recovery-fault", large, clouds, then(recoveries, slices.Concat(crashes, reboots))},
+
 		{"default-change", quick, defaults, then(slices.Concat(changes, hostWork))},
 		{"default-fault", quick, defaults, then(faults)},
 		{"default-stall", quick, defaults[:1], then(stalledPair, slices.Concat(outages, declaration, consent))},
