@@ -328,6 +328,7 @@ func TestFailoverElection(t *testing.T) {
 		}
 		return x
 	}
+	ahead3 := func() *sit { return safe(3).says("n2", "h", 70).says("n3", "h", 71) }
 	unfit := func(x *sit, names ...string) *sit {
 		for _, n := range names {
 			x.service(n, func(s *model.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
@@ -363,6 +364,9 @@ func TestFailoverElection(t *testing.T) {
 		{"the election waits if no replica is reachable", safe(3).silent("n2", 3*time.Second).silent("n3", 3*time.Second), "", "failover-candidate"},
 		{"the election waits if all replicas report blockers", safe(3).says("n2", "h", 70, "it is broken").says("n3", "h", 70, "it is broken"), "", "failover-candidate"},
 		{"a node with an unsafe unit is skipped", unfit(all(safe(3)), "n3"), unproven2, ""},
+		{"a manual failover fetches the writes of a node with an unsafe unit", anna("")(unfit(ahead3(), "n3")), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"a manual failover fetches the writes of a node in maintenance", anna("")(ahead3().member("n3", maintenance(time.Hour))), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"an automatic failover fetches them too", ahead3().member("n3", maintenance(time.Hour)), "follow n2 epoch 3 from n3:5000", "catching-up"},
 		{"the election waits if all replicas have unsafe units", unfit(all(safe(3)), "n2", "n3"), "", "failover-candidate"},
 		{"an operator cannot choose a node with an unsafe unit", anna("n3")(unfit(all(safe(3)), "n3")), "", "failover-candidate"},
 		{"the election waits if no replica is on the primary's history", safe(3).says("n2", "x", 70).says("n3", "y", 70), "", "failover-candidate"},

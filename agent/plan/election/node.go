@@ -17,7 +17,7 @@ type Node struct {
 	Synchronous  bool   // it counts toward Policy.Required
 	Inconclusive string // why its position does not show which writes it has confirmed
 	Excluded     bool   // its settings forbid a promotion, so the policy may give up its extra writes
-	Supplies     bool   // it is excluded, but a candidate must fetch its extra writes
+	Supplies     bool   // it cannot be promoted, but a candidate must fetch its extra writes
 	Dispensable  bool   // a candidate need not have reached its position
 	Replicates   bool   // it can send or fetch writes now
 

@@ -120,8 +120,7 @@ func (e Election) contender(n upgrade.Node, h proof.Answer) election.Node {
 	node.Candidate = n.Member.Want != model.WantMaintenance && !n.Member.Lost
 	node.Ineligible, node.Failed = e.objection(n, h), n.Primary
 	node.Replicates = live && !n.Primary && node.Order > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
-	node.Supplies = n.Incompatible != "" // State.CannotReplace does not know that it is excluded
-	node.Supplies = node.Supplies || node.Excluded && e.doubtsCandidates()
+	node.Supplies = e.isUnavailable(n, node) || node.Excluded && e.doubtsCandidates()
 	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
 	switch {
 	case len(h.Blockers) > 0 && !node.Excluded:
@@ -132,6 +131,13 @@ func (e Election) contender(n upgrade.Node, h proof.Answer) election.Node {
 		node.Dispensable = in.Refuses != ""
 	}
 	return node
+}
+
+// isUnavailable reports whether n cannot be promoted for a reason that concerns neither its data
+// nor its settings. Nobody has agreed to give up its extra writes, as with an excluded node.
+func (e Election) isUnavailable(n upgrade.Node, node election.Node) bool {
+	lacksLease := e.c.State.Primary.Lease != nil && e.c.ServiceOn(n).Unit.Unfit != ""
+	return n.Incompatible != "" || !node.Excluded && (!node.Candidate || e.c.IsDeparting(n) || lacksLease)
 }
 
 // withoutUnknown returns the evidence with every replica ranked below the old primary if that could
