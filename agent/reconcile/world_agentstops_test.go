@@ -108,7 +108,7 @@ func (n *simNode) showStop(st *model.NodeStatus) {
 
 // restartSuspendedPrimary is `systemctl restart postgresql` while there is no Raft leader.
 func (w *world) restartSuspendedPrimary() {
-	if n := w.primary(); w.kind == kindStops && w.state.Suspension != nil && w.leader == nil && n.alive && n.db.writable && !n.db.hung {
+	if n := w.primary(); n != nil && w.kind == kindStops && w.state.Suspension != nil && w.leader == nil && n.alive && n.db.writable && !n.db.hung {
 		w.log("an operator restarts the database on %s", n.name)
 		w.noteTrouble(n)
 		n.save()

@@ -110,7 +110,7 @@ func (b *Budget) checkLimits(a Action) upgrade.Gate {
 	case Regroup:
 		return b.admitRegrouping()
 	case Switchover:
-		return b.admitFence(FenceOf(c))
+		return b.admitFence(a)
 	case Fence:
 		return cmp.Or(b.admitFence(a), checkFenceIsDue(c))
 	case Shutdown, Replace, Destroy: // no service is left to keep available, or none is taken down

@@ -92,15 +92,17 @@ func (b *Budget) isGoing(node model.NodeID, slot string) bool {
 // admitFence returns whether a fence may shut the primary down. A primary that is not serving, or
 // is going down anyway, costs nothing more; nor does a node whose agent alone is restarting.
 func (b *Budget) admitFence(a Action) upgrade.Gate {
-	primary, svc := b.c.State.Primary.Node, b.c.PrimaryService()
+	primary, svc, fence := b.c.State.Primary.Node, b.c.PrimaryService(), FenceOf(b.c)
 	serving := svc.LastKnown().Writable && svc.LastKnown().Refuses == ""
 	want := b.c.State.Members[primary].Want
-	// A stopping agent cannot wait for the budget once its switchover has begun.
-	hasChoice := want == model.WantActive || want == model.WantMaintenance && !isPrimaryGoingDown(b.c) && b.c.State.Switchover == nil
+	// A stopping agent cannot wait for the budget once its switchover has begun. A demotion can.
+	demotion := a.Kind == Fence && a.Node == ""
+	hasChoice := want == model.WantActive ||
+		want == model.WantMaintenance && (demotion || !isPrimaryGoingDown(b.c) && b.c.State.Switchover == nil)
 	if !svc.Traits.FenceStops || !serving || !hasChoice {
 		return upgrade.Gate{}
 	}
-	return b.admitStop(primary, a.Slot, a.Purpose)
+	return b.admitStop(primary, fence.Slot, fence.Purpose)
 }
 
 // admitStop returns whether the other services can do without one, or with an empty slot without
