@@ -210,7 +210,7 @@ func TestCommandsThroughAPIServer(t *testing.T) {
 		}
 	}
 	bob.run(unreachable, "this is the local view of "+primary, "status")
-	bob.run(0, "database system", "logs --database --on "+primary)
+	bob.run(0, "database system", "logs --database -n 1000 --on "+primary)
 	bob.run(unreachable, "no agent on "+replicas[0], "logs --on "+replicas[0])
 	bob.run(unreachable, "leader", "freeze --timeout 2s")
 }
