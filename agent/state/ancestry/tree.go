@@ -132,7 +132,7 @@ func (t Tree) Discarded(held model.Place, current string) (model.Promotion, bool
 			return p, held.Position > p.From.Position
 		case !t.IsRecorded(p.From.History) && i > 0 && !t.Promotions[i-1].Done() && t.Promotions[i-1].Status != model.StatusFailed:
 			// After a lost outcome, the unrecorded history that it left may be the newest.
-		case t.IsNewer(held.History, p.From.History) && t.leadsPast(i, held.History, current) && t.start(p.From) != held:
+		case t.IsNewer(held.History, p.From.History) && t.leadsPast(i, held.History, current) && !t.isStart(held, p.From):
 			return p, true
 		}
 	}
@@ -168,7 +168,15 @@ func (t Tree) failedWithoutBranching(i int) bool {
 // start returns the first place of the history that a promotion began exactly at origin, or the
 // zero value. The two places have the same writes.
 func (t Tree) start(origin model.Place) model.Place {
-	return t.Find(func(p model.Promotion) bool {
-		return p.Done() && p.From == origin && p.To.Position == origin.Position && t.IsRecorded(p.To.History)
-	}).To
+	return t.Find(func(p model.Promotion) bool { return t.beganAt(p, origin) }).To
+}
+
+// isStart reports whether at is the first place of any history that began exactly at origin. A
+// crash can undo a promotion, so there may be several.
+func (t Tree) isStart(at, origin model.Place) bool {
+	return slices.ContainsFunc(t.Promotions, func(p model.Promotion) bool { return p.To == at && t.beganAt(p, origin) })
+}
+
+func (t Tree) beganAt(p model.Promotion, origin model.Place) bool {
+	return p.Done() && p.From == origin && p.To.Position == origin.Position && t.IsRecorded(p.To.History)
 }
