@@ -236,7 +236,7 @@ func FuzzReply(f *testing.F) {
 		"page_size_bytes=32768\npages_used=1\npages_total=2\nstarting_node=0\nbackup_id=0\n\n")
 	f.Add("get config reply\nresult: Ok\nContent-Length: 80\n\n" +
 		"TkRCQ09ORjIAAAAAAAAAAgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAABQAAAAEAAAAGEAAAAgAAAAcAAAAA\n\n")
-	f.Add("show config reply\n[SYSTEM]\nConfigGenerationNumber=2\n[ndbd]\nNodeId=1\n\n")
+	f.Add(strings.Repeat("show config reply\n[SYSTEM]\nConfigGenerationNumber=2\n[ndbd]\nNodeId=1\n\n", 5))
 	f.Add("check connection reply\nresult: Ok\n\nstop reply\nresult: 5028-No\nsecond line\nstopped: 0\n\n")
 	f.Fuzz(func(t *testing.T, reply string) {
 		ctx := t.Context()

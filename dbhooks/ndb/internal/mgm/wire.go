@@ -13,7 +13,7 @@ import (
 const (
 	maxRequestLine = 511      // the server's buffer, without the terminating NUL
 	maxReplyLine   = 16 << 10 // the server's lines are far shorter
-	maxReply       = 16 << 20 // per connection; "show config" for 255 nodes takes about 4 MB
+	maxReply       = 16 << 20 // per connection
 )
 
 // A request is a command line and its arguments.

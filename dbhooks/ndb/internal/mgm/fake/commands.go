@@ -52,7 +52,7 @@ func (s *State) answer(req Request) string {
 	case "get status":
 		return s.status()
 	case "show config":
-		return s.config()
+		return s.config(req.Args["Section"])
 	case "get config_v2":
 		return s.packedConfig(req.Args["from_node"])
 	case "dump events":
@@ -113,11 +113,17 @@ func (s *State) status() string {
 	return b.String() + "\n"
 }
 
-func (s *State) config() string {
+func (s *State) config(section string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "show config reply\n[SYSTEM]\nConfigGenerationNumber=%d\n", s.Generation)
+	b.WriteString("show config reply\n")
+	if section == "SYSTEM" {
+		fmt.Fprintf(&b, "[SYSTEM]\nConfigGenerationNumber=%d\n", s.Generation)
+	}
 	for _, n := range s.Nodes {
-		fmt.Fprintf(&b, "[%s]\nNodeId=%d\nHostName=%s\n", n.Type, n.ID, cmp.Or(s.Hostnames[n.ID], n.Address))
+		if section != map[mgm.NodeType]string{mgm.Data: "ndbd(DB)", mgm.Management: "ndb_mgmd(MGM)", mgm.API: "mysqld(API)"}[n.Type] {
+			continue
+		}
+		fmt.Fprintf(&b, "[%s]\nNodeId=%d\nHostName=%s\n", section, n.ID, cmp.Or(s.Hostnames[n.ID], n.Address))
 		if n.Type == mgm.Management && s.RonDB {
 			fmt.Fprintf(&b, "PortNumber=%d\n", s.port)
 		}
