@@ -134,7 +134,7 @@ func (e Election) contender(n upgrade.Node, h proof.Answer) election.Node {
 }
 
 // isUnavailable reports whether n cannot be promoted for a reason that concerns neither its data
-// nor its settings. Nobody has agreed to give up its extra writes, as with an excluded node.
+// nor its settings. Unlike an excluded node's, its extra writes must not be given up.
 func (e Election) isUnavailable(n upgrade.Node, node election.Node) bool {
 	lacksLease := e.c.State.Primary.Lease != nil && e.c.ServiceOn(n).Unit.Unfit != ""
 	return n.Incompatible != "" || !node.Excluded && (!node.Candidate || e.c.IsDeparting(n) || lacksLease)
