@@ -47,6 +47,9 @@ type Topology struct {
 	// Zones numbers the zones of a database that was created in several, from 1. A zone keeps its
 	// number. It requires FormatRonDB.
 	Zones []string `json:"zones,omitempty"`
+	// MaxGroups is the number of groups that a Resizable role declared when the database was
+	// created, and cannot exceed. Zero allows no further group. It requires FormatRonDB.
+	MaxGroups int `json:"maxGroups,omitempty"`
 	// Reserved are the IDs of an adopted database's clients. No new service gets one of them.
 	Reserved []int `json:"reserved,omitempty"`
 	// Services are ordered by ID.

@@ -54,3 +54,20 @@ func TestServicesThatShareAHostAreNotFitted(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+func TestNewResizableDatabaseDeclaresItsFutureGroups(t *testing.T) {
+	t.Parallel()
+	for groups, want := range map[int]int{1: 4, 3: 6, 9: 12} {
+		x := hostsWithRoles(1, 2*groups, 1, append(slices.Repeat([]string{"a data"}, 2*groups), "c mgm sql")...)
+		traits := slices.Clone(roleTraits)
+		traits[1].Resizable = true
+		for _, n := range x.v.Nodes {
+			for i := range n.Status.Services {
+				n.Status.Services[i].Traits.Roles = traits
+			}
+		}
+		if got := x.commitTransitions(t).s.Topology.MaxGroups; got != want {
+			t.Errorf("a database of %d groups can have %d, want %d", groups, got, want)
+		}
+	}
+}

@@ -88,7 +88,7 @@ func (w *world) editRole(name string, edit func(*model.RoleSpec)) {
 func (w *world) changeRoles() {
 	switch data := w.doc.Database.Roles[tierData]; w.rng.IntN(6) {
 	case 0:
-		if data.Count < 3*data.GroupSize() && !w.roles[1].Resizable {
+		if data.Count < 3*data.GroupSize() {
 			w.editRole(tierData, func(r *model.RoleSpec) { r.Count += r.GroupSize() })
 		}
 	case 1:

@@ -56,13 +56,16 @@ func changeTopology(tx *txn.Tx, t model.Transition) error {
 func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 	if old := tx.State.Topology; old != nil {
 		next.ReplicatesByDefault, next.TLS, next.SecuresClients = old.ReplicatesByDefault, old.TLS, old.SecuresClients
-		if next.Zones = nil; len(old.Zones) > 0 {
+		if next.Zones, next.MaxGroups = nil, old.MaxGroups; len(old.Zones) > 0 {
 			next.Zones = withZonesOf(old.Zones, next.Services)
 		}
 	} else if !next.Adopted && tx.State.Format >= model.FormatSafeDefaults {
 		next.ReplicatesByDefault = true
-		if zones := withZonesOf(nil, next.Services); len(zones) > 1 && tx.State.Format >= model.FormatRonDB {
-			next.Zones = zones
+		if tx.State.Format >= model.FormatRonDB {
+			if zones := withZonesOf(nil, next.Services); len(zones) > 1 {
+				next.Zones = zones
+			}
+			next.MaxGroups = maxGroups(next)
 		}
 		if a := tx.State.Accepted; a != nil {
 			secures := builtin.Resolve(a.Document.Database.Engine).SecuresNodes
@@ -71,6 +74,18 @@ func withDefaults(tx *txn.Tx, next model.Topology) *model.Topology {
 		}
 	}
 	return &next
+}
+
+// maxGroups returns Topology.MaxGroups for a new database. Each declared group takes memory on all
+// data hosts, whether it exists or not.
+func maxGroups(t model.Topology) int {
+	const least = 4
+	for _, role := range t.Roles {
+		if role.Resizable {
+			return min(max(least, 2*len(t.Groups())), (role.LastID-role.FirstID+1)/role.MaxReplicas)
+		}
+	}
+	return 0
 }
 
 // withZonesOf returns known, followed by the other zones of the services.
@@ -216,9 +231,10 @@ func checkRoles(tx *txn.Tx, d model.Document) error {
 		case spec.GroupSize() != t.Replicas && !role.Resizable:
 			return txn.Refuse("database.roles[%s].replicas cannot change from %d to %d in an existing database; "+
 				"create a new cluster and restore a backup into it", role.Name, t.Replicas, spec.GroupSize())
-		case role.Resizable && spec.Count != len(groups)*spec.GroupSize():
-			return txn.Refuse("database.roles[%s].count must be %d, because this engine cannot change "+
-				"the number of node groups (%d), only the number of replicas in each", role.Name, len(groups)*spec.GroupSize(), len(groups))
+		case role.Resizable && spec.Count > max(len(groups), t.MaxGroups)*spec.GroupSize():
+			limit := max(len(groups), t.MaxGroups)
+			return txn.Refuse("database.roles[%s].count must be at most %d, because the number of node groups was limited to %d "+
+				"when the database was created; for more, restore a backup into a new cluster", role.Name, limit*spec.GroupSize(), limit)
 		case spec.Count < len(groups)*spec.GroupSize():
 			return txn.Refuse("database.roles[%s].count must be at least %d, because the database has %d node "+
 				"groups and a group that holds data cannot be removed", role.Name, len(groups)*spec.GroupSize(), len(groups))

@@ -39,10 +39,12 @@ func describe(p product.Product) engine.Descriptor {
 		New: func(_ context.Context, cfg dbhooks.Config, _ string) (dbhooks.Engine, error) {
 			return newEngine(p, cfg)
 		},
-		Roles:            p.Roles(),
-		CheckParameter:   checkParameter,
-		CheckRole:        option.CheckRole,
-		CheckRoles:       func(s model.State, next model.Database) []error { return checkRESTRole(p, s, next) },
+		Roles:          p.Roles(),
+		CheckParameter: checkParameter,
+		CheckRole:      option.CheckRole,
+		CheckRoles: func(s model.State, next model.Database) []error {
+			return append(checkRESTRole(p, s, next), checkGrowth(p, s, next)...)
+		},
 		SecuresNodes:     func(db model.Database, format uint32) bool { return securesNodes(p, db, format) },
 		BackupsNeedProof: p.RonDB,
 		BackupRole:       RoleData,

@@ -134,6 +134,34 @@ func TestRonDBHostsFailAndChange(t *testing.T) {
 	)
 }
 
+// TestRonDBGrows adds a node group under load, and then reboots a member of each group.
+func TestRonDBGrows(t *testing.T) {
+	s := newRonDBCluster(t)
+	s.version = s.next
+	s.create(t)
+	s.load = startSQLLoad(t, s.sqlHosts[:]...)
+	s.load.balanced.Store(true)
+	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
+		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
+	s.mustFail(t, "n1", "ferryman desired set nodes=12 database.roles.data.count=10", "must be at most 8")
+	s.set(t, "nodes=6 database.roles.data.count=4")
+	s.addHost(t, "n5", "a")
+	s.addHost(t, "n6", "b")
+	expectSpread := func() {
+		s.awaitMembers(t, 6)
+		if got := s.asRoot(t, "n1", "SELECT COUNT(DISTINCT node_id) FROM ndbinfo.memory_per_fragment "+
+			"WHERE fq_name = 'shop/def/orders' AND fixed_elem_count > 0"); got != "4" {
+			t.Errorf("%s data nodes hold rows; want 4", got)
+		}
+		if got := s.asRoot(t, "n4", "SELECT COUNT(*) FROM shop.orders a JOIN shop.orders b ON b.id = a.id + 0 WHERE a.id <= 1000"); got != "1000" {
+			t.Errorf("%s rows are found by their keys; want 1000", got)
+		}
+	}
+	expectSpread()
+	s.rebootAll(t, "n2", "n5")
+	expectSpread()
+}
+
 // compareOutage checks that the recorded outages are about as long as the longest that clients saw.
 func (s *rondbCluster) compareOutage(t *testing.T) {
 	committed, _ := s.load.snapshot()

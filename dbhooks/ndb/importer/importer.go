@@ -120,8 +120,8 @@ func (c *conversion) checkGroups() error {
 	if feature := c.config.NeedsRonDB(); feature != "" && !c.RonDB {
 		return fmt.Errorf("the file uses %s, which exists only in RonDB; add --rondb", feature)
 	}
-	for _, n := range c.config.Nodes {
-		if n.Kind == configini.Data && c.config.Number(n, "NodeGroup", 0) == configini.NoGroup {
+	for _, n := range c.active(configini.Data) {
+		if c.config.Number(n, "NodeGroup", 0) == configini.NoGroup {
 			return fmt.Errorf("data node %d has NodeGroup=%d (no group); set it to the node group that "+
 				"ndb_mgm shows for the node, or remove the node from the cluster's configuration", n.ID, configini.NoGroup)
 		}

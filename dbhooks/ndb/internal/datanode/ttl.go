@@ -88,22 +88,6 @@ func (d *Node) ttlTables(ctx context.Context, v local.Snapshot) (tables []ttlTab
 	return tables, nil
 }
 
-// A floor lists the first release of each series that has a feature, as in RonDB's ndb_version.h.
-// The series after the last one have it too.
-type floor []string
-
-var (
-	// ttlRedoFloor added a redo record for an insert over an expired row.
-	ttlRedoFloor   = floor{"26.02.17", "26.10.2"}
-	ttlBigintFloor = floor{"26.02.19", "26.10.4"}
-)
-
-func (f floor) includes(version string) bool {
-	return product.CompareVersions(version, f[len(f)-1]) >= 0 || slices.ContainsFunc(f, func(first string) bool {
-		return strings.HasPrefix(version, first[:strings.LastIndex(first, ".")+1]) && product.CompareVersions(version, first) >= 0
-	})
-}
-
 // CheckTTL fails if the running data node could not read its files with version to. A node whose
 // group still has a member without the new redo record may return, because the record is written
 // only if all running members know it.
@@ -118,9 +102,9 @@ func (d *Node) CheckTTL(ctx context.Context, v local.Snapshot, to string) error 
 		return nil // it may be the release that keeps the node from starting
 	}
 	from := d.Product.FormatVersion(self.Version)
-	losesBigint := ttlBigintFloor.includes(from) && !ttlBigintFloor.includes(to)
-	losesRedo := !ttlRedoFloor.includes(to) && !slices.ContainsFunc(status.OfType(mgm.Data), func(n mgm.Node) bool {
-		return n.State == mgm.Started && n.Group == self.Group && !ttlRedoFloor.includes(d.Product.FormatVersion(n.Version))
+	losesBigint := product.TTLOnBigint.Includes(from) && !product.TTLOnBigint.Includes(to)
+	losesRedo := !product.TTLRedoRecord.Includes(to) && !slices.ContainsFunc(status.OfType(mgm.Data), func(n mgm.Node) bool {
+		return n.State == mgm.Started && n.Group == self.Group && !product.TTLRedoRecord.Includes(d.Product.FormatVersion(n.Version))
 	})
 	if !losesBigint && !losesRedo {
 		return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 
 	"ferryman/dbhooks/ndb/internal/binaries"
 	"ferryman/dbhooks/ndb/internal/cluster"
@@ -50,9 +51,9 @@ func (a *activator) sync(ctx context.Context, want *configini.Config, n configin
 	}
 	current, known := served.Nodes[n.ID]
 	group, _ := want.Value(n, "NodeGroup")
-	if was := current["nodegroup"]; !known || was != "" && was != group {
-		return fmt.Errorf("%w: data node %d is not configured in node group %s; RonDB's node groups "+
-			"cannot change", model.ErrConflict, n.ID, group)
+	if was := current["nodegroup"]; !known || was != "" && was != group && was != strconv.Itoa(configini.NoGroup) {
+		return fmt.Errorf("%w: data node %d is not configured in node group %s, and cannot move to it",
+			model.ErrConflict, n.ID, group)
 	}
 	status, err := a.client.Status(ctx)
 	if err != nil {

@@ -95,7 +95,7 @@ func (s *Generator) Generate(t *model.Topology, parameters map[string]string) (*
 		return nil, err
 	}
 	if s.Product.RonDB {
-		addInactiveReplicas(&layout, adopted)
+		addInactiveNodes(&layout, t, adopted)
 	}
 	config, err := configini.Generate(layout)
 	if err != nil {

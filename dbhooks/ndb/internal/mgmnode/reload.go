@@ -145,6 +145,10 @@ func (m *Reloader) AddGroup(ctx context.Context, group string) (model.Result, er
 	case len(waiting) == 0:
 		return model.Result{}, nil
 	}
+	if m.Product.RonDB { // the deactivated replicas are members too
+		first := members[0] - (members[0]-1)%product.RondbReplicas
+		members = []int{first, first + 1, first + 2}
+	}
 	created, err := client.CreateNodeGroup(ctx, members...)
 	if errors.Is(err, mgm.ErrBusy) {
 		return model.Result{}, local.Blocked(err.Error())

@@ -4,24 +4,23 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/product"
+	"ferryman/model"
 )
 
-// addInactiveReplicas fills each node group with deactivated nodes. They get the IDs that the
-// planner assigns when the number of replicas rises: three consecutive ones for each group.
-func addInactiveReplicas(l *configini.Layout, adopted *configini.Config) {
-	var groups [][]int
+// addInactiveNodes declares, as deactivated, the data nodes that the cluster may get later: the
+// missing replicas of each node group, and the members of future groups. RonDB forms a group only
+// of nodes that it has known since its first start or that have all run, so a group with fewer
+// than NoOfReplicas members cannot be declared later.
+func addInactiveNodes(l *configini.Layout, t *model.Topology, adopted *configini.Config) {
 	var host string
 	var port int
 	for _, m := range l.Members {
-		for m.Kind == configini.Data && m.Group != configini.NoGroup && len(groups) <= m.Group {
-			first := len(groups)*product.RondbReplicas + 1
-			groups = append(groups, []int{first, first + 1, first + 2})
-		}
 		if m.Kind == configini.Management && host == "" {
 			host = m.Host // any name that resolves
 		}
@@ -29,18 +28,32 @@ func addInactiveReplicas(l *configini.Layout, adopted *configini.Config) {
 			port = m.Port // running nodes cannot learn another one at the activation
 		}
 	}
-	l.Replicas = product.RondbReplicas
-	if adopted != nil {
-		l.Replicas, groups = adopted.Replicas(), adopted.Groups()
+	add := func(id, group int) {
+		if !slices.ContainsFunc(l.Members, func(m configini.Member) bool { return m.ID == id }) {
+			l.Members = append(l.Members, configini.Member{
+				Kind: configini.Data, ID: id, Host: host, Port: port, Group: group, Inactive: true,
+			})
+		}
 	}
-	for group, ids := range groups {
-		for _, id := range ids {
-			if !slices.ContainsFunc(l.Members, func(m configini.Member) bool { return m.ID == id }) {
-				l.Members = append(l.Members, configini.Member{
-					Kind: configini.Data, ID: id, Host: host, Port: port, Group: group, Inactive: true,
-				})
+	if adopted != nil {
+		l.Replicas = adopted.Replicas()
+		for group, ids := range adopted.Groups() {
+			for _, id := range ids {
+				add(id, group)
 			}
 		}
+		for _, n := range adopted.OfKind(configini.Data) {
+			add(n.ID, configini.NoGroup)
+		}
+		return
+	}
+	l.Replicas = product.RondbReplicas
+	for i := range max(len(t.Groups()), t.MaxGroups) * l.Replicas { // the planner's order of IDs
+		group := i / l.Replicas
+		if !t.GroupExists(strconv.Itoa(group)) {
+			group = configini.NoGroup
+		}
+		add(i+1, group)
 	}
 }
 
