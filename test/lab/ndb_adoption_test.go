@@ -47,8 +47,8 @@ func (s *ndbCluster) startByHand(t *testing.T, config, unpack string) {
 	for _, h := range hosts {
 		s.put(t, h, map[string]string{
 			"/etc/mysql-cluster/config.ini": config,
-			"/etc/mysql/my.cnf": "[mysqld]\nndbcluster\nndb-connectstring=n1\ndatadir=/var/lib/mysql\n" +
-				"socket=/run/mysqld/mysqld.sock\nmysqlx=OFF\nsecure-file-priv=NULL\ninnodb-buffer-pool-size=32M\n",
+			"/etc/mysql/my.cnf": "[client]\nsocket=/run/mysqld/mysqld.sock\n[mysqld]\nndbcluster\nndb-connectstring=n1\ndatadir=/var/lib/mysql\n" +
+				"socket=/run/mysqld/mysqld.sock\nloose-mysqlx=OFF\nsecure-file-priv=NULL\ninnodb-buffer-pool-size=32M\n",
 			"/etc/systemd/system/ndb_mgmd.service": handwrittenUnit("/usr/bin/ndb_mgmd --nodaemon " +
 				"-f /etc/mysql-cluster/config.ini --configdir=/var/lib/ndb/management"),
 			"/etc/systemd/system/ndbmtd.service": handwrittenUnit("/usr/bin/ndbmtd --nodaemon -c n1"),
