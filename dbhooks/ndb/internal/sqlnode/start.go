@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
@@ -112,11 +114,22 @@ func (s *Starter) prepareStart(ctx context.Context, v local.Snapshot, home strin
 			return err
 		}
 	}
-	err := errors.Join(s.WriteFile(workdir.OptionFile, s.options(v.Topology, v.Stored.Parameters)), workdir.RemoveIfExists(s.Path(DrainedFile)))
+	err := errors.Join(s.WriteFile(workdir.OptionFile, s.options(v.Topology, v.Stored.Parameters)),
+		workdir.RemoveIfExists(s.Path(DrainedFile)), s.removeSocketLock())
 	if err != nil || !isNew {
 		return err
 	}
 	return s.initialize(ctx, home)
+}
+
+// removeSocketLock removes the lock that a server has left in a power failure. mysqld would refuse
+// to start if any process had the PID in it. An adopted server's socket can be in a directory that
+// is read-only for the agent.
+func (s *Starter) removeSocketLock() error {
+	if err := workdir.RemoveIfExists(s.Socket() + ".lock"); !errors.Is(err, syscall.EROFS) && !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	return nil
 }
 
 // PreserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. It
