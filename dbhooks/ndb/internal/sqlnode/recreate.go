@@ -17,7 +17,7 @@ import (
 )
 
 // A Recreator gives an SQL node the accounts, views, routines, triggers and events that a restored
-// backup has and the node lacks. It changes no existing object.
+// backup has and the node lacks. It changes no existing object, only the defaults of databases.
 //
 // Each node first creates its own, with stored accounts as local ones. Once all nodes have done
 // that, they let NDB distribute those accounts, and drop the table of the definitions.

@@ -46,7 +46,7 @@ func Read(ctx context.Context, db *sql.DB) (all Set, err error) {
 			return err
 		}
 		objects = append(objects, triggers.Set...)
-		databases, err := readDatabases(ctx, conn, objects)
+		databases, err := readDatabases(ctx, conn)
 		if err != nil {
 			return err
 		}
@@ -74,16 +74,16 @@ func readSchemaObjects(ctx context.Context, conn *sql.Conn) (all Set, err error)
 	return all, nil
 }
 
-// readDatabases returns the databases that contain objects. NDB does not distribute a database that
-// is older than the cluster, so those must be copied too.
-func readDatabases(ctx context.Context, conn *sql.Conn, objects Set) (all Set, err error) {
-	seen := map[string]bool{}
-	for _, member := range objects {
-		if seen[member.Schema] {
-			continue
-		}
-		seen[member.Schema] = true
-		o := Object{Kind: Database, Name: QuoteName(member.Schema)}
+// readDatabases returns all databases. NDB does not distribute one that is older than the cluster,
+// and its backups have neither empty databases nor the defaults of the others.
+func readDatabases(ctx context.Context, conn *sql.Conn) (all Set, err error) {
+	rows, err := sqlrow.Query(ctx, conn, "SELECT schema_name AS name FROM information_schema.schemata WHERE schema_name NOT IN "+
+		systemSchemas+" AND schema_name NOT IN ('mysql', '"+RestoredDatabase+"') ORDER BY 1")
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the databases: %w", err)
+	}
+	for _, r := range rows {
+		o := Object{Kind: Database, Name: QuoteName(r["name"])}
 		if err := o.readDefinition(ctx, conn); err != nil {
 			return nil, err
 		}

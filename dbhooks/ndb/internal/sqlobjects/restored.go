@@ -1,6 +1,7 @@
 package sqlobjects
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"errors"
@@ -48,12 +49,13 @@ func FetchRestored(ctx context.Context, db *sql.DB, id int, present []int) (obje
 	return objects, err
 }
 
-// Missing returns those of s that own lacks, except for the accounts that belong to one host.
+// Missing returns those of s that own lacks, except for the accounts that belong to one host. It
+// includes a database with other defaults, as mysqld creates it for a restored table.
 func (s Set) Missing(own Set) Set {
 	present := own.byName()
 	return slices.DeleteFunc(slices.Clone(s), func(o Object) bool {
-		_, exists := present[o.String()]
-		return exists || o.Administrative
+		existing, exists := present[o.String()]
+		return exists && (o.Kind != Database || bytes.Equal(existing.Create, o.Create)) || o.Administrative
 	})
 }
 
@@ -90,7 +92,15 @@ func Recreate(ctx context.Context, db *sql.DB, objects Set) (skipped []string, e
 		return nil, err
 	}
 	var local Set
+	var alterations []task
+	present := own.byName()
 	for _, o := range objects {
+		if _, exists := present[o.String()]; exists && o.Kind == Database {
+			_, defaults, _ := bytes.Cut(o.Create, []byte(o.Name))
+			o.Create = slices.Concat([]byte("ALTER DATABASE "+o.Name), defaults)
+			alterations = append(alterations, task{Object: o})
+			continue
+		}
 		if len(o.Create) == 0 {
 			skipped = append(skipped, "the backup lacks the definition of "+o.String())
 			continue
@@ -101,7 +111,7 @@ func Recreate(ctx context.Context, db *sql.DB, objects Set) (skipped []string, e
 		o.Stored, o.Grants = false, withoutStoring(o.Grants)
 		local = append(local, o)
 	}
-	return runOrSkip(ctx, db, missing(own, local), skipped)
+	return runOrSkip(ctx, db, append(alterations, missing(own, local)...), skipped)
 }
 
 // Store has NDB distribute the stored accounts among objects, which Recreate has created. The other
