@@ -25,13 +25,15 @@ func fitHost(memory, freeDisk model.Bytes, cpus int) []model.Fit {
 		megabyte    = 1 << 20
 		gigabyte    = 1 << 30
 		redoFiles   = 64
+		leastSpare  = 3 * gigabyte // what the test restore of an empty backup needs
 		smallBudget = 8 * gigabyte // below this, RonDB's own buffers would take most of the budget
 	)
 	size := func(name string, value model.Bytes, unless ...string) model.Fit {
 		return model.Fit{Name: name, Value: fmt.Sprint(uint64(value/megabyte), "M"), Size: uint64(value), Unless: unless}
 	}
 	// The other half is for the test restore of a backup, and for the host's other services.
-	budget := max(minAutomaticBudget, memory/2/(256*megabyte)*(256*megabyte))
+	spare := min(memory, max(memory/2, leastSpare))
+	budget := max(minAutomaticBudget, (memory-spare)/(256*megabyte)*(256*megabyte))
 	cpus = min(cpus, int(budget/gigabyte)) // each thread has buffers of its own
 	// A power of two does not change with every write to the disk.
 	redoFile := model.Bytes(1) << (bits.Len64(uint64(max(min(freeDisk/8, 2*budget, redoFiles*gigabyte)/redoFiles, 4*megabyte))) - 1)

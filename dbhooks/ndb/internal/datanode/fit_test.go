@@ -17,6 +17,8 @@ func TestFitHost(t *testing.T) {
 	}{
 		{4 * gb, 10 * gb, 8, nil, "TotalMemoryConfig=2048M DiskPageBufferMemory=64M NumCPUs=2 FragmentLogFileSize=16M " +
 			"SharedGlobalMemory=128M TransactionMemory=128M TotalSendBufferMemory=128M"},
+		{5 * gb, 10 * gb, 2, map[string]string{"TransactionMemory": "1G"}, "TotalMemoryConfig=2048M DiskPageBufferMemory=64M NumCPUs=2 " +
+			"FragmentLogFileSize=16M SharedGlobalMemory=128M TotalSendBufferMemory=128M"},
 		{256 * gb, 4000 * gb, 32, nil, "TotalMemoryConfig=131072M DiskPageBufferMemory=64M NumCPUs=32 FragmentLogFileSize=1024M"},
 		{24 * gb, 100 * gb, 4, map[string]string{"datamemory": "1G", "NoOfFragmentLogFiles": "4"}, "DiskPageBufferMemory=64M NumCPUs=4"},
 	} {
