@@ -68,6 +68,10 @@ func ParseCatalog(text []byte) (*Catalog, error) {
 	for _, section := range doc.Sections {
 		params := map[string]Param{}
 		for _, p := range section.Params {
+			// RonDB has kept NDB's mark, but by default it counts the processors at each start.
+			if p.Name == "NumCPUs" && strings.Contains(doc.Version, "RonDB") {
+				p.Scope = ""
+			}
 			params[strings.ToLower(p.Name)] = p
 		}
 		c.params[configini.Kind(strings.ToLower(section.Name))] = params

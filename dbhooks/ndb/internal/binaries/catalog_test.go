@@ -68,6 +68,19 @@ func TestOnlyChangesThatNeedAnOutageAreRefused(t *testing.T) {
 	}
 }
 
+func TestOnlyRonDBChangesItsProcessorsOnline(t *testing.T) {
+	for version, want := range map[string]string{"RonDB-26.02.19": "", "ndb-9.7.2": "needs a backup"} {
+		c, err := ParseCatalog([]byte(`<configvariables ndbversionstring="` + version + `"><section name="NDBD">` +
+			`<param name="NumCPUs" initial="true" restart="system" default="0"/></section></configvariables>`))
+		if err == nil {
+			err = c.CheckChanges([]configini.Change{{Kind: configini.Data, Name: "NumCPUs", New: "4"}})
+		}
+		if !matches(err, want) {
+			t.Errorf("%s: got %v", version, err)
+		}
+	}
+}
+
 func TestCheckStepAllowsOnlySupportedVersionChanges(t *testing.T) {
 	for _, test := range []struct {
 		from, to string
