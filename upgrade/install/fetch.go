@@ -265,7 +265,10 @@ func stalled(ctx context.Context, err error) error {
 // local copy is never resumed, so d.file is empty at the start.
 func (d *download) copyLocal(ctx context.Context) error {
 	src, err := os.Open(d.url.Path)
-	if err != nil {
+	if errors.Is(err, os.ErrPermission) {
+		return fmt.Errorf("%w; the agent runs as the database's user and cannot read home directories, so put the file "+
+			"in a directory such as /srv, and change its URL in the desired state", err)
+	} else if err != nil {
 		return err
 	}
 	defer src.Close()

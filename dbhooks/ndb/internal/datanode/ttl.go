@@ -141,5 +141,5 @@ func (d *Node) purgeAdvice(ctx context.Context, v local.Snapshot) (string, error
 		return "", err
 	}
 	return "no REST server purges the expired rows of the tables with a TTL (" + namesOf(tables) + "), so they will " +
-		"fill DataMemory; add the role rest with TTLPurge.Enable on, as docs/reference/rondb.md describes", nil
+		"fill DataMemory; add the role rest with TTLPurge.Enable on, which needs TLS turned off (see docs/reference/rondb.md)", nil
 }

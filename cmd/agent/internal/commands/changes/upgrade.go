@@ -128,7 +128,8 @@ func (u *upgrader) findRelease(version string, doc model.Document) (r model.Rele
 	}
 	if err == nil && known && r.Digest() != listed.Digest() {
 		err = fmt.Errorf("%w: the desired state lists another digest or package for %s, which is never replaced; "+
-			"check the file, or give the new build another version name", model.ErrRefused, version)
+			"check the file, or give the new build another version name; after a rollback, first withdraw the release with "+
+			"`ferryman desired set database.version=RUNNING_VERSION --unset releases.%s`", model.ErrRefused, version, model.ReleaseKey(u.engine, version))
 	}
 	return r, err
 }
