@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -30,9 +31,28 @@ func TestRonDBGuide(t *testing.T) {
 	runScenarios(t,
 		scenario{"rollback", s.upgradeToBrokenRelease},
 		scenario{"upgrade", func(t *testing.T) {
-			s.runBlock(t, "n2", "ferryman upgrade "+s.next+" --tarball "+s.tarballs[s.next]+" --yes --no-wait")
+			s.runBlock(t, "n1", "ferryman upgrade "+s.next+" --tarball "+s.tarballs[s.next]+" --yes --no-wait")
 			s.version = s.next
 			s.settle(t, s.version)
+			s.load.verify(t)
+		}},
+		scenario{"stale socket lock", func(t *testing.T) {
+			before := pids(s.currentReport(t))
+			s.run(t, "n4", "pgrep -x ndb_mgmd >/var/lib/ndb/sql/mysql.sock.lock")
+			s.killUnit(t, "n4", ndbUnit("sql"))
+			s.await(t, "the SQL node has started again", func(r model.Report) error {
+				if maps.Equal(pids(r), before) {
+					return errors.New("its exit has not been reported")
+				}
+				return ndbSettled(r)
+			})
+		}},
+		scenario{"processors", func(t *testing.T) {
+			s.set(t, "database.roles.data.parameters.NumCPUs=1")
+			s.settle(t, s.version)
+			if got := s.dataNodeSetting(t, "NumCPUs"); got != "1,1" {
+				t.Errorf("NumCPUs is %s", got)
+			}
 			s.load.verify(t)
 		}},
 		scenario{"hand-back", s.handBack},
@@ -40,11 +60,11 @@ func TestRonDBGuide(t *testing.T) {
 }
 
 func (s *rondbCluster) checkFit(t *testing.T) {
-	const half = 5 << 29 // of a lab host's memory
-	if status := s.ferryman(t, "n1", "status"); !strings.Contains(status, "TotalMemoryConfig=2560M") {
+	const budget = 2 << 30 // on a lab host with 5 GiB
+	if status := s.ferryman(t, "n1", "status"); !strings.Contains(status, "TotalMemoryConfig=2048M") {
 		t.Errorf("the status does not show what was chosen:\n%s", status)
 	}
-	if got, want := s.dataNodeSetting(t, "TotalMemoryConfig"), fmt.Sprintf("%d,%[1]d", half); got != want {
+	if got, want := s.dataNodeSetting(t, "TotalMemoryConfig"), fmt.Sprintf("%d,%[1]d", budget); got != want {
 		t.Errorf("TotalMemoryConfig is %s, want %s", got, want)
 	}
 	if got := s.dataNodeSetting(t, "LocationDomainId"); got != "1,2" && got != "2,1" {
@@ -56,14 +76,20 @@ func (s *rondbCluster) restoreWithQuota(t *testing.T) {
 	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
 		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
 	s.ndbMgm(t, "DATABASE QUOTA SET shop --max-parallel-transactions = 77")
+	const collations = "SELECT GROUP_CONCAT(schema_name, ' ', default_collation_name ORDER BY schema_name) FROM information_schema.schemata " +
+		"WHERE schema_name IN ('shop', 'unused')"
+	s.asRoot(t, "n1", "ALTER DATABASE shop COLLATE latin1_german1_ci; CREATE DATABASE unused COLLATE utf8mb4_bin")
 	s.enableBackups(t)
 	backup := s.backUp(t)
-	s.asRoot(t, "n1", "DROP DATABASE shop; DROP USER app")
+	s.asRoot(t, "n1", "DROP DATABASE shop; DROP DATABASE unused; DROP USER app")
 	s.ndbMgm(t, "DATABASE QUOTA DROP shop")
 	s.ferryman(t, "n1", "restore --yes --to "+backup)
 	s.awaitRestore(t)
 	s.expectRows(t)
 	s.awaitRecreatedAccount(t)
+	if got := s.asRoot(t, "n4", collations); got != "shop latin1_german1_ci,unused utf8mb4_bin" {
+		t.Errorf("the databases were restored as %q", got)
+	}
 	if quota := s.ndbMgm(t, "DATABASE QUOTA GET shop"); !strings.Contains(quota, "77") {
 		t.Errorf("the quota was not restored:\n%s", quota)
 	}
@@ -76,11 +102,13 @@ func (s *rondbCluster) upgradeToBrokenRelease(t *testing.T) {
 			printf '#!/bin/sh\ncase "$*" in *--version*) echo RonDB-`+s.next+`;; *) exit 1;; esac\n' >$server
 		done
 		tar -C broken -c . | gzip -1 >broken.tar.gz; rm -r broken`)
-	s.runBlock(t, "n2", "ferryman upgrade "+s.next+" --tarball /shared/broken.tar.gz --yes --no-wait")
+	s.runBlock(t, "n1", "ferryman upgrade "+s.next+" --tarball /shared/broken.tar.gz --yes --no-wait")
 	if pp := s.settle(t, s.version).State.Rollout.Part(model.PartDatabase); pp.Status != model.PartReverted {
 		t.Errorf("the rollout is %s, not reverted: %s", pp.Status, pp.Reason)
 	}
 	s.load.verify(t)
+	s.set(t, "database.version="+s.version+" --unset releases.rondb/"+s.next)
+	s.settle(t, s.version)
 }
 
 func (s *rondbCluster) handBack(t *testing.T) {
