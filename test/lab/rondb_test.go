@@ -119,7 +119,7 @@ func (s *rondbCluster) handBack(t *testing.T) {
 	}
 	s.onAll(t, purge)
 	s.rebootAll(t, "n2")
-	inspect := guideBlocks(t, "ndb/getting-started.md", "Removing Ferryman")[0]
+	inspect := strings.ReplaceAll(guideBlocks(t, "ndb/getting-started.md", "Removing Ferryman")[0], "/ndb-standalone", "/rondb-standalone")
 	harness.Wait{Timeout: ndbWait.Timeout, Interval: 2 * time.Second}.Until(t, "all nodes have started", func() error {
 		out, err := s.try("n1", "sh", "-euc", inspect)
 		if err != nil || strings.Count(out, "\t@") != 6 || strings.Contains(out, "starting") || strings.Contains(out, "not started") {
