@@ -233,10 +233,11 @@ func assumeStaged(s model.State, v model.View, st model.Step, now time.Time) mod
 // changedRepositories returns the new or changed repositories to which the cluster writes. The
 // preflight steps do not cover them: the nodes know only the published ones.
 func changedRepositories(before, after model.State) (changed []model.Repository) {
+	hasDatabase := before.BackupEpoch() > 0 || before.Topology != nil && before.Topology.Created
 	for _, set := range after.BackupSets() {
 		old := before.BackupSet(set.Second)
 		if set.Writable && !set.TakeOver && !after.AwaitsBootstrap() &&
-			(old == nil && before.BackupEpoch() > 0 || old != nil && !reflect.DeepEqual(old.Policy.Repository, set.Policy.Repository)) {
+			(old == nil && hasDatabase || old != nil && !reflect.DeepEqual(old.Policy.Repository, set.Policy.Repository)) {
 			changed = append(changed, set.Policy.Repository)
 		}
 	}
