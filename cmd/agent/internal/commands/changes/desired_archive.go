@@ -31,6 +31,9 @@ The nodes accept only a file with the printed SHA-256 digest.`,
 				return cli.Usage("--checksum: expected 32 hexadecimal digits (MD5) or 64 (SHA-256)")
 			}
 			archive, md5Sum, err := host.DescribeTarball(args[0])
+			if err == nil && location == "" {
+				err = host.CheckReadableByAgents(archive)
+			}
 			if err != nil {
 				return err
 			}

@@ -138,7 +138,9 @@ func (u *upgrader) describeTarball() (_ *model.Archive, err error) {
 	found, given := u.archive, u.archive
 	switch remote := strings.HasPrefix(u.tarball, "https://") || strings.HasPrefix(u.tarball, "http://"); {
 	case !remote:
-		found, _, err = host.DescribeTarball(u.tarball)
+		if found, _, err = host.DescribeTarball(u.tarball); err == nil && given.URL == "" {
+			err = host.CheckReadableByAgents(found)
+		}
 	case given.SHA256 == "" || given.Size == 0:
 		found, err = host.DescribeTarballURL(u.cmd.Context(), http.Client{}, u.tarball, given.SHA256 != "")
 	default:

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"ferryman/model"
 )
@@ -30,6 +31,17 @@ func DescribeTarball(name string) (archive model.Archive, md5Sum string, err err
 	weak := md5.New()
 	archive, err = describe(io.TeeReader(file, weak), (&url.URL{Scheme: "file", Path: path}).String())
 	return archive, hex.EncodeToString(weak.Sum(nil)), err
+}
+
+// CheckReadableByAgents refuses a tarball in a home directory, which the agents' unit hides.
+func CheckReadableByAgents(archive model.Archive) error {
+	for _, home := range []string{"/root/", "/home/"} {
+		if strings.HasPrefix(archive.URL, "file://"+home) {
+			return fmt.Errorf("%w: the agents cannot read files in %s; move the tarball to a directory such as /srv on "+
+				"every host, or give its location with --url", model.ErrRefused, home)
+		}
+	}
+	return nil
 }
 
 func describe(content io.Reader, location string) (model.Archive, error) {
