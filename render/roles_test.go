@@ -160,3 +160,16 @@ func TestRolloutLastsUntilServicesHaveTheirData(t *testing.T) {
 		}
 	}
 }
+
+func TestWritesWithRolesLastUntilTheServersHaveStopped(t *testing.T) {
+	t.Parallel()
+	r := withRoles()
+	r.State.Shutdown = &model.Shutdown{Phase: model.ShutdownStopping, Since: r.Time.Add(-time.Minute)}
+	if w := assess.Writes(r); w.Status != model.WritesAvailable {
+		t.Errorf("while the SQL node serves, writes are %+v", w)
+	}
+	r.View.Nodes["n5"].Status.Services[1].Instance = model.Instance{}
+	if w := assess.Writes(r); w.Code != model.CodeStopped || !w.Since.IsZero() {
+		t.Errorf("afterwards they are %+v; want them stopped, from when the leader saw that", w)
+	}
+}

@@ -23,6 +23,7 @@ func TestStoppedClusterAdvisesHowToStartWithoutAHost(t *testing.T) {
 		{"a data host after a planned stop", []string{"n2"}, true, true, partialStart},
 		{"a data host after an outage", []string{"n2"}, true, false, strings.TrimPrefix(partialStart, "; bring n2 back")},
 		{"a whole group", []string{"n1", "n2"}, true, true, "if all hosts of node group 0 are lost, restore a backup"},
+		{"a normal start", nil, true, true, "the cluster is starting"},
 		{"a host without data", []string{"n6"}, true, true, "`ferryman leave n6`"},
 		{"a data host of a running database", []string{"n2"}, false, true, "`ferryman leave n2`"},
 	} {

@@ -184,6 +184,8 @@ func awaitStart(c *facts.Cluster, p *proposal) {
 		p.transition(model.Transition{Kind: model.TransitionShutdown})
 	case c.Elapsed(since) >= limit.Std():
 		p.transition(model.Transition{Kind: model.TransitionShutdown, Reason: missing.Name() + " has not returned within " + limit.String()})
+	case absent == nil: // a database that is still starting needs no operator
+		p.wait("shutdown", missing.ID(), "the cluster is starting, and is waiting for %s: %s", missing.Name(), missing.Down)
 	default:
 		p.add(wait("shutdown", missing.ID(), "the cluster is starting, and is waiting for %s: %s",
 			missing.Name(), missing.Down).With(missing.Recovery()))

@@ -40,11 +40,20 @@ func writesUnknown(code, format string, args ...any) model.Writes {
 
 func observeWrites(r model.Report) model.Writes {
 	s := r.State
-	if s.Shutdown.KeepsStopped() && s.Unmanaged == nil {
-		w := writesUnavailable(model.CodeStopped, "the cluster is %s, because the desired state has `stopped: true`", s.Shutdown.Phase)
-		w.Since = s.Shutdown.Since
-		return w
+	if !s.Shutdown.KeepsStopped() || s.Unmanaged != nil {
+		return observeServers(r)
 	}
+	w := writesUnavailable(model.CodeStopped, "the cluster is %s, because the desired state has `stopped: true`", s.Shutdown.Phase)
+	if s.Topology == nil || s.Shutdown.Phase != model.ShutdownStopping {
+		w.Since = s.Shutdown.Since
+	} else if serving := observeServers(r); serving.Status == model.WritesAvailable {
+		return serving // the servers that take clients stop one after the other
+	}
+	return w
+}
+
+func observeServers(r model.Report) model.Writes {
+	s := r.State
 	if s.Topology != nil {
 		w := writesOnTopology(r)
 		if w.Status == model.WritesUnavailable && s.Restore.In(model.RestoreActivating) {
