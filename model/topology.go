@@ -221,6 +221,8 @@ type NodeDetail struct {
 	// Arbitrator is the node ID of the arbitrator that the service sees: nil if that is unknown,
 	// and zero if there is none.
 	Arbitrator *int `json:"arbitrator,omitempty"`
+	// Table is the name of any one of the users' tables, or "" if the service knows of none.
+	Table string `json:"table,omitempty"`
 	// MemoryUsed and MemoryTotal describe the memory that holds the data.
 	MemoryUsed  Bytes `json:"memoryUsed,omitempty"`
 	MemoryTotal Bytes `json:"memoryTotal,omitempty"`

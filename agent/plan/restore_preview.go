@@ -69,6 +69,11 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	if w := cmp.Or(restore.whyNotFenced(), verdict.Prefixed("%s is waiting: ", disruption.Replace).Wait("")); w != nil && c.State.Primary.Epoch > 0 && !proof.FencedForRestore(c.State) {
 		preview.Obstacle = w.Reason
 	}
+	for _, svc := range facts.Services(c.Serving) {
+		if d := svc.Current().Detail; traits.NeedsEmpty && d != nil && d.Node != nil && d.Node.Table != "" {
+			preview.Obstacle = "the restore will fail, because the cluster has tables, such as " + d.Node.Table + "; drop them first"
+		}
+	}
 	preview.SpaceWarning = disruption.DescribeSmallDisks(c, preview.Node, preview.Backup.Size)
 	t := preview.Target
 	switch unlisted := t.FromBackup != "" && catalog.Index(t.FromBackup) < 0; {

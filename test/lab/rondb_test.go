@@ -31,6 +31,7 @@ func TestRonDBGuide(t *testing.T) {
 	runScenarios(t,
 		scenario{"rollback", s.upgradeToBrokenRelease},
 		scenario{"upgrade", func(t *testing.T) {
+			s.mustFail(t, "n1", "touch /root/rondb.tar.gz; ferryman desired archive /root/rondb.tar.gz", "cannot read files in /root")
 			s.runBlock(t, "n1", "ferryman upgrade "+s.next+" --tarball "+s.tarballs[s.next]+" --yes --no-wait")
 			s.version = s.next
 			s.settle(t, s.version)
@@ -79,8 +80,12 @@ func (s *rondbCluster) restoreWithQuota(t *testing.T) {
 	const collations = "SELECT GROUP_CONCAT(schema_name, ' ', default_collation_name ORDER BY schema_name) FROM information_schema.schemata " +
 		"WHERE schema_name IN ('shop', 'unused')"
 	s.asRoot(t, "n1", "ALTER DATABASE shop COLLATE latin1_german1_ci; CREATE DATABASE unused COLLATE utf8mb4_bin")
+	s.mustFail(t, "n1", "ferryman backups enable /srv --yes", "cannot write to /srv") // and publishes nothing
 	s.enableBackups(t)
 	backup := s.backUp(t)
+	if plan := s.ferryman(t, "n1", "restore --dry-run --to "+backup); !strings.Contains(plan, "has tables, such as shop.") {
+		t.Errorf("the dry run does not name a table:\n%s", plan)
+	}
 	s.asRoot(t, "n1", "DROP DATABASE shop; DROP DATABASE unused; DROP USER app")
 	s.ndbMgm(t, "DATABASE QUOTA DROP shop")
 	s.ferryman(t, "n1", "restore --yes --to "+backup)

@@ -42,6 +42,7 @@ type Monitor struct {
 
 	arbitrator locked.Value[*int]
 	full       locked.Value[string]    // why inserts fail, if they do
+	table      locked.Value[string]    // NodeDetail.Table
 	miscounted locked.Value[[]string]  // the warning of findMiscountedTable
 	probed     locked.Value[time.Time] // when a probe last succeeded
 	CountedAt  time.Time               // only Tend uses it
@@ -100,7 +101,7 @@ func (s *Monitor) Status(ctx context.Context) (model.Instance, error) {
 	if v.Topology == nil {
 		in.Adoption = s.adoption(ctx, db, in.Membership.ID)
 	}
-	in.Work, in.Detail = s.Reorganizer.Work.Load(), &model.Detail{Node: &model.NodeDetail{Arbitrator: s.arbitrator.Load()}}
+	in.Work, in.Detail = s.Reorganizer.Work.Load(), &model.Detail{Node: &model.NodeDetail{Arbitrator: s.arbitrator.Load(), Table: s.table.Load()}}
 	in.ReadOnly, in.Warnings = s.full.Load(), slices.Concat(s.miscounted.Load(), s.DiskData.undo.Load())
 	in.Reason = s.discovery.whyNotReady(ctx, db, WhyNotReady(ctx, db, status))
 	in.Detail.Node.State, in.CommitsStalled = "NOT_READY", s.isBriefStall(in.Reason)
@@ -162,6 +163,7 @@ func (s *Monitor) Tend(ctx context.Context) error {
 	err = errors.Join(s.Drainer.RenewDrain(), s.tendTables(ctx, db))
 	s.findArbitrator(ctx, db)
 	s.findFullNode(ctx, db)
+	s.findUserTable(ctx, db)
 	if s.DiskData.check(ctx, db) {
 		_ = workdir.RemoveIfExists(s.Path(FullSpaceAcceptedFile)) // the next check tries again
 	}
@@ -204,6 +206,17 @@ func (s *Monitor) findArbitrator(ctx context.Context, db *sql.DB) {
 	var arbitrator *int // stays nil without an answer
 	_ = db.QueryRowContext(ctx, query).Scan(&arbitrator)
 	s.arbitrator.Store(arbitrator)
+}
+
+// findUserTable looks for a table that would prevent a restore, so that a dry run can name it.
+func (s *Monitor) findUserTable(ctx context.Context, db *sql.DB) {
+	ctx, cancel := context.WithTimeout(ctx, ndbinfo.SelectTimeout)
+	defer cancel()
+	const query = "SELECT fq_name FROM ndbinfo.dict_obj_info WHERE type = 2 AND fq_name NOT LIKE 'mysql/%' AND " +
+		"fq_name NOT LIKE 'sys/%' AND fq_name NOT LIKE '" + sqlobjects.RestoredDatabase + "/%' AND fq_name NOT LIKE '%/NDB$%' LIMIT 1"
+	var name string // stays empty without an answer; the restore checks for itself
+	_ = db.QueryRowContext(ctx, query).Scan(&name)
+	s.table.Store(strings.Replace(name, "/def/", ".", 1))
 }
 
 // findFullNode looks for a data node whose DataMemory is used up, except for the reserve for
