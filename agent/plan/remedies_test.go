@@ -31,11 +31,13 @@ func TestStoppedClusterAdvisesHowToStartWithoutAHost(t *testing.T) {
 		for i := 1; i <= 4 && tt.down; i++ {
 			x.instance(string(id(i)), func(in *model.Instance) { in.Healthy, in.Work = false, &model.Work{What: "is starting"} })
 		}
+		began := t0
 		for _, name := range tt.absent {
 			x.silent(name, 2*time.Minute)
+			began = t0.Add(-2 * time.Minute)
 		}
 		if tt.shutdown {
-			x.s.Shutdown = &model.Shutdown{Phase: model.ShutdownStarting, Since: t0.Add(-2 * time.Minute)}
+			x.s.Shutdown = &model.Shutdown{Phase: model.ShutdownStarting, Since: began}
 		}
 		got := waits(plan.Next(x.s, x.v, t0))
 		if !strings.Contains(got, tt.want) || !strings.Contains(tt.want, "leave") && strings.Contains(got, "ferryman leave") {
