@@ -161,11 +161,18 @@ database:
   # gives the agent write access.
   #tablespace_dirs: /srv/ts, /srv/fast
   # PostgreSQL: shell command that creates a replica by restoring the latest backup into
-  # $PGDATA. If it is unset or fails, pg_basebackup is used.
+  # $PGDATA, instead of Ferryman's own backups. If it fails, pg_basebackup is used.
   #clone_command: pgbackrest --stanza=main --pg1-path="$PGDATA" restore
   # PostgreSQL: source for pg_basebackup, primary or replica (if one is suitable). By
-  # default, databases of 1 GiB or more are cloned from a replica.
+  # default, a clone restores a backup if that is faster, and otherwise copies databases of
+  # 1 GiB or more from a replica.
   #clone_from: replica
+  # PostgreSQL: bytes per second that pg_basebackup may read from the primary, from 32KiB to
+  # 1GiB, or unlimited. Defaults to 256MiB.
+  #clone_max_rate: 100MiB
+  # PostgreSQL: directory in which backups are verified if a copy does not fit beside the data.
+  # `ferryman setup` creates it and gives the agent write access.
+  #verify_dir: /var/cache/ferryman-verify
   # demodb: number of synchronous replicas, 0 or 1. For PostgreSQL, set durability in the
   # desired state.
   sync_replicas: 1

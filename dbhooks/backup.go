@@ -16,11 +16,11 @@ import (
 // BackupEngine is implemented by engines that can back up and restore their database.
 //
 // The agent calls one method at a time, but concurrently with Engine.Do and Engine.Status, which
-// must never wait for it. Only ActivateRestore may change the server or its data. Any call can be
-// cancelled, or cut short by the death of the agent, and is then repeated, possibly on another node
-// while the first still runs. Methods must therefore be idempotent, clean up after an earlier call,
-// and leave no child process behind. A call is cancelled if it reports no progress for the rollout
-// policy's stepDeadline.
+// must never wait for it. Only ActivateRestore, and RestoreBackup with BackupJob.InPlace, may
+// change the server or its data. Any call can be cancelled, or cut short by the death of the agent,
+// and is then repeated, possibly on another node while the first still runs. Methods must therefore
+// be idempotent, clean up after an earlier call, and leave no child process behind. A call is
+// cancelled if it reports no progress for the rollout policy's stepDeadline.
 //
 // An error that wraps model.ErrInvalid means that a retry cannot help: the key is wrong, the
 // repository belongs to another cluster, or the target cannot be reached. Errors contain no
@@ -88,6 +88,9 @@ type BackupServer interface {
 // verification fails with it, a full backup follows.
 var ErrDamagedBackup = errors.New("the backup is damaged")
 
+// ErrNoRoom means that a copy of the database does not fit on this host.
+var ErrNoRoom = errors.New("not enough disk space")
+
 // ErrPartlyRestored means that ActivateRestore has given up and left incomplete data in the running
 // servers. The error must also wrap model.ErrInvalid.
 var ErrPartlyRestored = errors.New("the cluster's tables are incomplete")
@@ -116,6 +119,11 @@ type BackupJob struct {
 	// Expired lists the backups to remove, oldest first. Backup, a full backup, follows them. Older
 	// ones that are not listed must remain restorable.
 	Expired []model.Backup `json:"expired,omitempty"`
+	// Pinned are the IDs of older backups that need to remain restorable only to their own end.
+	Pinned []string `json:"pinned,omitempty"`
+	// InPlace and Consent are those of model.CopyArgs, for an engine with Delta.
+	InPlace bool          `json:"inPlace,omitempty"`
+	Consent model.Consent `json:"consent,omitempty"`
 	// Restore identifies a restore of the cluster.
 	Restore  uint64 `json:"restore,omitempty"`
 	Dir      string `json:"dir,omitempty"`

@@ -1,6 +1,7 @@
 package model
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -20,6 +21,9 @@ type BackupTraits struct {
 	NotDuringUpgrade bool `json:"notDuringUpgrade,omitempty"`
 	// NeedsEmpty reports that a restore never replaces data, and so needs a cluster without any.
 	NeedsEmpty bool `json:"needsEmpty,omitempty"`
+	// Delta reports that clones and restores can overwrite a node's data, and that a backup can be
+	// checked without being restored.
+	Delta bool `json:"delta,omitempty"`
 	// WALDirectory is the last element of the Disk.Path of a file system that holds only WAL, and
 	// so does not limit the size of restored data.
 	WALDirectory string `json:"walDirectory,omitempty"`
@@ -120,6 +124,47 @@ func (c Catalog) Expired(cutoff time.Time, keep string) int {
 		}
 	}
 	return 0
+}
+
+// Pinned returns the IDs of the backups that stay although they have expired: last, and the first
+// sound full backup of each of the newest months and years that have one.
+func (b *BackupState) Pinned(last string, months, years int) (ids []string) {
+	first := func(periods int, layout string) {
+		var found []Backup
+		for i, backup := range b.Catalog.Backups {
+			begins := len(found) == 0 || found[len(found)-1].Ended.UTC().Format(layout) != backup.Ended.UTC().Format(layout)
+			if begins && !backup.Incremental && !b.Suspect(i) {
+				found = append(found, backup)
+			}
+		}
+		for _, backup := range found[max(0, len(found)-periods):] {
+			ids = append(ids, backup.ID)
+		}
+	}
+	first(months, "2006-01")
+	first(years, "2006")
+	for i := b.Catalog.Index(last); i >= 0; i-- { // with the backups that it builds on
+		if ids = append(ids, b.Catalog.Backups[i].ID); !b.Catalog.Backups[i].Incremental {
+			break
+		}
+	}
+	return ids
+}
+
+// Expiry returns the backups that an OpBackupExpire with args removes, and the index of the backup
+// from which all are kept.
+func (b *BackupState) Expiry(args BackupArgs) (expired []Backup, kept int) {
+	all := b.Catalog.Backups
+	if len(all) == 0 {
+		return nil, 0
+	}
+	kept = b.Catalog.Expired(args.Cutoff, cmp.Or(args.Keep, all[len(all)-1].ID))
+	// A restore to a time after a damaged backup needs the preceding backup.
+	for kept > 0 && (b.Suspect(kept) || all[kept].Incremental) {
+		kept--
+	}
+	pinned := b.Pinned(args.Restored, args.Months, args.Years)
+	return slices.DeleteFunc(slices.Clone(all[:kept]), func(backup Backup) bool { return slices.Contains(pinned, backup.ID) }), kept
 }
 
 // RestoreTarget is the point to restore. Apart from FromBackup, at most one field is set; none

@@ -21,10 +21,14 @@ type BackupPolicy struct {
 	At TimeOfDay `json:"at,omitempty"`
 	// Retention is how far back a restore must be possible.
 	Retention Period `json:"retention,omitempty"`
+	// KeepMonthly and KeepYearly are the numbers of months and years whose first full backup stays
+	// beyond Retention. They require FormatInPlace.
+	KeepMonthly *int `json:"keepMonthly,omitempty"`
+	KeepYearly  *int `json:"keepYearly,omitempty"`
 	// VerifyEvery is the interval between test restores, or Never.
 	VerifyEvery Period `json:"verifyEvery,omitempty"`
-	// ExpireUnproven lets backups expire without a test restore despite BackupState.NeedsProof,
-	// provided that VerifyEvery is Never. It requires FormatProofs.
+	// ExpireUnproven lets backups expire although none has been restored: if they could only be
+	// checked, or despite BackupState.NeedsProof if VerifyEvery is Never. It requires FormatProofs.
 	ExpireUnproven bool `json:"expireUnproven,omitempty"`
 	// MaxAgeBeforeUpgrade makes a rollout of another database version wait for a backup that is at
 	// most this old. Zero means that it does not wait.
@@ -223,6 +227,14 @@ func (p Period) String() string {
 		return strings.TrimSuffix(p.Std().String(), "0s")
 	}
 	return p.Std().String()
+}
+
+// Roughly returns an estimate to the second, or from ten minutes on to the minute.
+func Roughly(d time.Duration) Period {
+	if d >= 10*time.Minute {
+		return Period(d.Round(time.Minute))
+	}
+	return Period(max(time.Second, d.Round(time.Second)))
 }
 
 // MarshalText writes the period as String does.

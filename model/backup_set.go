@@ -14,6 +14,8 @@ type SecondBackupPolicy struct {
 	FullEvery   Period     `json:"fullEvery,omitempty"`
 	At          *TimeOfDay `json:"at,omitempty"`
 	Retention   Period     `json:"retention,omitempty"`
+	KeepMonthly *int       `json:"keepMonthly,omitempty"`
+	KeepYearly  *int       `json:"keepYearly,omitempty"`
 	VerifyEvery Period     `json:"verifyEvery,omitempty"`
 }
 
@@ -31,6 +33,7 @@ func (p BackupPolicy) ForSecond() BackupPolicy {
 		Repository: own.Repository, Every: every, FullEvery: cmp.Or(own.FullEvery, max(first.FullEvery, every)),
 		At: *cmp.Or(own.At, &first.At), Retention: cmp.Or(own.Retention, first.Retention),
 		VerifyEvery: cmp.Or(own.VerifyEvery, first.VerifyEvery), MaxAgeBeforeUpgrade: first.MaxAgeBeforeUpgrade,
+		KeepMonthly: cmp.Or(own.KeepMonthly, first.KeepMonthly), KeepYearly: cmp.Or(own.KeepYearly, first.KeepYearly),
 		ExpireUnproven: first.ExpireUnproven,
 	}
 }
@@ -101,19 +104,34 @@ func (s State) BackupEpoch() uint64 {
 	return s.Primary.Epoch
 }
 
-// ToKeep returns the ID of the backup that expiry must keep (BackupArgs.Keep): the last verified
-// one. ok is false if nothing may be removed, because no backup has been verified yet. b may be
-// nil.
+// ToKeep returns the ID of the backup that expiry must keep (BackupArgs.Keep): the last one that
+// was verified or checked. ok is false if nothing may be removed, because no backup has been
+// restored yet. b may be nil.
 func (b *BackupSet) ToKeep() (id string, ok bool) {
 	switch {
 	case b == nil:
 		return "", false
 	case b.Policy.VerifyEvery == Never:
 		return "", !b.Unproven() || b.Policy.ExpireUnproven
+	case b.Checked != nil && (b.Verified != nil || b.Policy.ExpireUnproven):
+		return b.Checked.Backup, true
 	case b.Verified == nil:
 		return "", false
 	}
 	return b.Verified.Backup, true
+}
+
+// ExpiryArgs returns the arguments of an expiry at the given time. ok is that of ToKeep.
+func (b *BackupSet) ExpiryArgs(now time.Time) (args BackupArgs, ok bool) {
+	if args.Keep, ok = b.ToKeep(); !ok {
+		return args, false
+	}
+	args.Cutoff = now.Add(-b.Policy.Retention.Std())
+	args.Months, args.Years = *cmp.Or(b.Policy.KeepMonthly, new(0)), *cmp.Or(b.Policy.KeepYearly, new(0))
+	if b.Checked != nil && b.Verified != nil && args.Keep != "" {
+		args.Restored = b.Verified.Backup
+	}
+	return args, true
 }
 
 // VerifyCommand returns the command that restores b's newest backup as a test.

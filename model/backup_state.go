@@ -71,6 +71,16 @@ type BackupArgs struct {
 	// Cutoff and Keep are the arguments of Catalog.Expired. An empty Keep means the newest backup.
 	Cutoff time.Time `json:"cutoff,omitzero"`
 	Keep   string    `json:"keep,omitempty"`
+	// Restored, Months and Years are the arguments of BackupState.Pinned. They require
+	// FormatInPlace, as do the next three fields.
+	Restored string `json:"restored,omitempty"`
+	Months   int    `json:"months,omitempty"`
+	Years    int    `json:"years,omitempty"`
+	// MayOnlyCheck lets a verification that has no room check the repository's files instead.
+	MayOnlyCheck bool `json:"mayOnlyCheck,omitempty"`
+	// InPlace and Consent are those of CopyArgs, for the copy of a restore.
+	InPlace bool    `json:"inPlace,omitempty"`
+	Consent Consent `json:"consent,omitempty"`
 	// Restore is the Restore.ID to which the step belongs, and Target its target.
 	Restore uint64        `json:"restore,omitempty"`
 	Target  RestoreTarget `json:"target,omitzero"`
@@ -87,6 +97,8 @@ type BackupResult struct {
 	Backup string `json:"backup,omitempty"`
 	// Restored is what a verification or restore reached.
 	Restored *RestorePoint `json:"restored,omitempty"`
+	// Checked reports that a verification has checked the backup's files without restoring them.
+	Checked bool `json:"checked,omitempty"`
 	// Damaged reports that the step failed because the backup is unusable. Invalid reports that its
 	// arguments were wrong or, for OpBackupPrepare, that another cluster owns the repository. A
 	// retry helps in neither case.
@@ -144,6 +156,9 @@ type BackupState struct {
 	FullFrom uint64 `json:"fullFrom,omitempty"`
 	// Verified is the last successful verification.
 	Verified *Verification `json:"verified,omitempty"`
+	// Checked is the last verification if it had no room for a restore, and only checked the
+	// backup's files. It requires FormatInPlace.
+	Checked *Verification `json:"checked,omitempty"`
 	// Damaged are the IDs of the listed backups in whose data or WAL a verification found damage.
 	Damaged []string `json:"damaged,omitempty"`
 	// DamagedOn is the node that took the last of those backups, if that is known. It requires
@@ -267,6 +282,11 @@ type Restore struct {
 	Node   NodeID `json:"node,omitempty"`
 	Slot   string `json:"slot,omitempty"`
 	Pinned NodeID `json:"pinned,omitempty"`
+	// Overwritten is the replica that gives up its data for the copy, because no node has room for
+	// a second one. It stays set between attempts. Consent is that of the request. Both require
+	// FormatInPlace.
+	Overwritten NodeID  `json:"overwritten,omitempty"`
+	Consent     Consent `json:"consent,omitempty"`
 	// Failures counts the failed attempts to make the copy. Failed is the node of the last one.
 	Failures int    `json:"failures,omitempty"`
 	Failed   NodeID `json:"failed,omitempty"`
@@ -286,6 +306,11 @@ func (r *Restore) In(phase RestorePhase) bool { return r != nil && r.Phase == ph
 
 // Committed reports whether r is in progress and can no longer be cancelled. r may be nil.
 func (r *Restore) Committed() bool { return r.In(RestoreActivating) || r.In(RestoreStarting) }
+
+// IsOverwriting reports whether r is making its copy in place of a node's data. r may be nil.
+func (r *Restore) IsOverwriting(id NodeID) bool {
+	return r.Open() && !r.Committed() && id != "" && r.Overwritten == id
+}
 
 // BlocksWrites reports whether r is replacing the primary. r may be nil.
 func (r *Restore) BlocksWrites() bool { return r.In(RestoreFencing) || r.Committed() }

@@ -31,6 +31,9 @@ type BackupStatus struct {
 	Gap string `json:"gap,omitempty"`
 	// Verified is the last successful test restore, or nil.
 	Verified *Verification `json:"verified,omitempty"`
+	// Checked is the last verification if it had no room for a restore, and only checked the
+	// backup's files.
+	Checked *Verification `json:"checked,omitempty"`
 	// Unproven reports that nothing shows yet that this engine's backups can be restored.
 	Unproven bool `json:"unproven,omitempty"`
 	// Archive is the archiving status of the primary or of a standby cluster, or nil.

@@ -151,6 +151,8 @@ const (
 	EventBackupCompleted EventCode = "backup-completed"
 	// A test restore of a backup succeeded.
 	EventBackupVerified EventCode = "backup-verified"
+	// A backup's files were checked, because no node had room for a test restore.
+	EventBackupChecked EventCode = "backup-checked"
 	// Old backups were removed.
 	EventBackupsExpired EventCode = "backups-expired"
 	// The archive has a gap, so recent changes cannot be restored until the next backup.

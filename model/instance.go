@@ -141,6 +141,8 @@ type Instance struct {
 	Blockers []string `json:"blockers,omitempty"`
 	// CannotClone is why OpClone would fail, reported before the service is stopped for the clone.
 	CannotClone string `json:"cannotClone,omitempty"`
+	// Room is nil if the engine does not know it.
+	Room *CopyRoom `json:"room,omitempty"`
 	// CheckedNeeds is the RestorePoint.Needs that CannotClone takes into account.
 	CheckedNeeds string `json:"checkedNeeds,omitempty"`
 	Drained      bool   `json:"drained,omitempty"`
@@ -250,11 +252,16 @@ type Work struct {
 	// Done increases while the task makes progress. Total is zero if it is unknown.
 	Done  Bytes `json:"done"`
 	Total Bytes `json:"total,omitempty"`
+	// Rate is the average progress per second, or zero if it is unknown. The agent measures it.
+	Rate Bytes `json:"rate,omitempty"`
 }
 
 // String returns the task and its progress.
 func (w Work) String() string {
 	switch {
+	case w.Rate > 0 && w.Done < w.Total:
+		left := time.Duration(min((w.Total-w.Done)/w.Rate+1, 1<<30)) * time.Second
+		return fmt.Sprintf("%s, %s of %s at %s/s, about %s left", w.What, w.Done.Human(), w.Total.Human(), w.Rate.Human(), Roughly(left))
 	case w.Total > 0:
 		return fmt.Sprintf("%s, %s of %s", w.What, w.Done.Human(), w.Total.Human())
 	case w.Done > 0:

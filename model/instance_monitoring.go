@@ -50,9 +50,6 @@ type Detail struct {
 	Restart []Pending `json:"restart,omitempty"`
 	// Disk is the file system of the data directory or of the WAL, whichever has less free space.
 	Disk *Disk `json:"disk,omitempty"`
-	// CloneSpace is the free space on all file systems that can hold a clone's data, which excludes
-	// a separate one for the WAL. It is nil if that is unknown.
-	CloneSpace *Bytes `json:"cloneSpace,omitempty"`
 	// Node describes a service in a Topology.
 	Node *NodeDetail `json:"node,omitempty"`
 }

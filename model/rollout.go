@@ -247,6 +247,8 @@ type Transition struct {
 	Asynchronous []NodeID `json:"asynchronous,omitempty"`
 	// ManagesSync accompanies TransitionManageSync.
 	ManagesSync bool `json:"managesSync,omitempty"`
+	// InPlace accompanies TransitionPlaceRestore; see Restore.Overwritten.
+	InPlace bool `json:"inPlace,omitempty"`
 	// History accompanies TransitionHistory.
 	History string `json:"history,omitempty"`
 	// Topology accompanies TransitionTopology.

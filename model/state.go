@@ -125,6 +125,8 @@ type State struct {
 	Unmanaged *Hold `json:"unmanaged,omitempty"`
 	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
 	Superseded []NodeID `json:"superseded,omitempty"`
+	// SupersededByRestore reports that a restore has filled Superseded. It requires FormatInPlace.
+	SupersededByRestore bool `json:"supersededByRestore,omitempty"`
 	// Restarts counts the rolling restarts requested with `ferryman restart`. It is added to the
 	// desired state's restart generation.
 	Restarts uint64 `json:"restarts,omitempty"`

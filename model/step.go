@@ -107,6 +107,9 @@ type Args struct {
 	// switchover candidate's preflight it means that the primary rejects writes, so a switchover
 	// that helps most clients is better than none. It requires FormatControls.
 	Force bool `json:"force,omitempty"`
+	// Copy holds further arguments of a clone. If it is nil, the clone reads no backup and
+	// preserves the old data.
+	Copy *CopyArgs `json:"copy,omitempty"`
 	// Standby makes a clone, follow or preflight concern the source of a standby cluster; see
 	// dbhooks.StandbySource. It requires FormatControls.
 	Standby bool `json:"standby,omitempty"`
@@ -179,6 +182,8 @@ type Result struct {
 	LiveSource string `json:"liveSource,omitempty"`
 	// SetAside is the directory to which replaced data was moved.
 	SetAside string `json:"setAside,omitempty"`
+	// NoRoom reports that a copy has failed for lack of disk space. It requires FormatInPlace.
+	NoRoom bool `json:"noRoom,omitempty"`
 	// Notes describe side effects that an operator should know of, in the past tense: "dropped
 	// replication slot x because ...". From FormatControls on, each becomes an event, even if the
 	// operation failed.

@@ -37,7 +37,9 @@ func (r report) repository(p *page, b *model.BackupSet) {
 		next.s = ", next in " + r.until(s.Next)
 	}
 	proof := text{"; not verified yet", amber}
-	if v := s.Verified; v != nil {
+	if v := s.Checked; v != nil {
+		proof = text{fmt.Sprintf("; checked, not restored, %s ago (no node has room for a copy)", r.ago(v.At)), amber}
+	} else if v := s.Verified; v != nil {
 		proof = text{s: fmt.Sprintf("; verified %s ago by a restore that took %s", r.ago(v.At), took(v.Took.Std()))}
 	} else if s.Last == nil {
 		proof = text{}
@@ -189,6 +191,10 @@ func (r report) catalog(p *page, second bool) error {
 	} else if s.Unproven {
 		p.line(text{"Verified   ", dim}, text{"never; the backups are " + describeUnproven(b), amber})
 	}
+	if v := s.Checked; v != nil {
+		p.line(text{"Checked    ", dim}, text{fmt.Sprintf("%s ago on %s in %s: backup %s was checked, not restored",
+			r.ago(v.At), v.Node, took(v.Took.Std()), v.Backup), amber})
+	}
 	p.line()
 	var rows [][]text
 	for i, backup := range b.Catalog.Backups {
@@ -220,10 +226,12 @@ func (r report) catalog(p *page, second bool) error {
 
 // RestorePreview has the fields of plan.RestorePreview.
 type RestorePreview struct {
-	Target model.RestoreTarget
-	Backup model.Backup
-	Node   model.NodeID
-	Ranges []model.RestoreRange
+	Target  model.RestoreTarget
+	Backup  model.Backup
+	Node    model.NodeID
+	Copy    model.CopyPlan
+	Rewinds bool
+	Ranges  []model.RestoreRange
 
 	NeedsEmpty   bool
 	Obstacle     string
@@ -236,6 +244,10 @@ func RestorePlan(w io.Writer, rep model.Report, plan RestorePreview, o Options) 
 	p, r := newPage(w, o), report{rep}
 	row := func(label, format string, args ...any) {
 		p.line(text{fmt.Sprintf("%-8s", label), dim}, text{s: fmt.Sprintf(format, args...)})
+	}
+	fails := "fails and changes nothing"
+	if plan.Copy.Method == model.CopyInPlace {
+		fails = "fails, and its node may have to be cloned again"
 	}
 	target, until := plan.Target.String(), plan.Target.Time
 	if n := len(plan.Ranges); plan.Target.Backup != "" {
@@ -277,8 +289,11 @@ func RestorePlan(w io.Writer, rep model.Report, plan RestorePreview, o Options) 
 		row("Warning", "%s", plan.SpaceWarning)
 	}
 	if known := (model.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
-		row("Warning", "the archive is only known to reach %s; if it ends before the target, the restore "+
-			"fails and changes nothing", Timestamp(plan.Ranges[len(plan.Ranges)-1].To))
+		row("Warning", "the archive is only known to reach %s; if it ends before the target, the restore %s",
+			Timestamp(plan.Ranges[len(plan.Ranges)-1].To), fails)
+	}
+	if plan.Copy.Method != "" {
+		row("Method", "%s", plan.Copy)
 	}
 	if r.State.Primary.Epoch == 0 {
 		row("Node", "%s fetches the backup and then loads it into the cluster", r.name(plan.Node))
@@ -292,11 +307,17 @@ func RestorePlan(w io.Writer, rep model.Report, plan RestorePreview, o Options) 
 	writes := "unavailable from when the primary " + r.name(r.State.Primary.Node) + " is fenced until " +
 		"the restored node is promoted"
 	if r.State.Accepted.Document.Database.Guarantees() > 0 {
-		writes += " and its synchronous replicas are re-cloned"
+		writes += " and its synchronous replicas have the restored data"
 	}
 	row("Writes", "%s", writes)
 	row("Data", "changes after the target are removed, including those made while the copy is restored;")
-	row("", "every node preserves its old data (see `ferryman set-aside`)")
+	if plan.Rewinds {
+		row("", "they stay in the repository, from which another restore can bring them back")
+		row("Others", "are rewound in turn, or cloned if that is cheaper; a node with rows that the repository lacks "+
+			"preserves its data (see `ferryman set-aside`)")
+	} else {
+		row("", "every node preserves its old data (see `ferryman set-aside`)")
+	}
 	if slots := r.State.Slots; slots != nil && len(slots.Slots.All) > 0 {
 		row("Warning", "all logical replication slots (%d) are lost, and their consumers keep the changes after the target",
 			len(slots.Slots.All))

@@ -216,6 +216,10 @@ type Database struct {
 	// CloneFrom selects the source of a base backup: primary or replica. If it is empty, the size
 	// of the database decides.
 	CloneFrom string `yaml:"clone_from,omitempty" engine:"extra"`
+	// CloneMaxRate limits the bytes per second of a base backup of the primary.
+	CloneMaxRate string `yaml:"clone_max_rate,omitempty" engine:"extra"`
+	// VerifyDir is where backups are verified if they do not fit beside the data.
+	VerifyDir string `yaml:"verify_dir,omitempty" engine:"extra"`
 	// SyncReplicas is the number of replicas that must have a write before it is acknowledged.
 	SyncReplicas int `yaml:"sync_replicas" engine:"extra"`
 }

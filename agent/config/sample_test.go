@@ -22,7 +22,7 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 		choices []string // mutually exclusive settings to remove
 	}{
 		{"agent.yaml", new(Config), Default(), []string{"locale:", "encoding:", "data_checksums:",
-			"pgdata:", "tablespace_dirs:", "clone_command:", "clone_from:", "file:", "unit:", "exec:", "services:", "hook:"}},
+			"pgdata:", "tablespace_dirs:", "clone_command:", "clone_from:", "clone_max_rate:", "verify_dir:", "file:", "unit:", "exec:", "services:", "hook:"}},
 		{"api-server.yaml", new(APIServer), DefaultAPIServer(), []string{"exec:", "dir:", "tokens_dir:", "provisioners_dir:", "provisioner: /"}},
 	} {
 		t.Run(test.file, func(t *testing.T) {

@@ -1,6 +1,7 @@
 package desiredkey
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -170,6 +171,8 @@ var table = []Key{
 	{Path: "backups.retention", Effect: Policy, Off: offRetention, Omitted: func(c Change) bool {
 		return c.Old.Backups != nil && c.Next.Backups != nil && c.Next.Backups.Retention == 0 && c.Old.Backups.Retention > retention(c.Next)
 	}},
+	keepKey("backups.keepMonthly", func(p model.BackupPolicy) *int { return p.KeepMonthly }),
+	keepKey("backups.keepYearly", func(p model.BackupPolicy) *int { return p.KeepYearly }),
 	{Path: "backups.verifyEvery", Effect: Policy},
 	{Path: "backups.expireUnproven", Effect: Policy, Format: model.FormatProofs},
 	{Path: "backups.maxAgeBeforeUpgrade", Effect: Policy},
@@ -188,6 +191,12 @@ var table = []Key{
 		return hasSecond(c.Old) && hasSecond(c.Next) && c.Next.Backups.Second.Retention == 0 &&
 			c.Old.Backups.Second.Retention > retention(c.Next)
 	}},
+	keepKey("backups.second.keepMonthly", func(p model.BackupPolicy) *int {
+		return cmp.Or(p.Second, &model.SecondBackupPolicy{KeepMonthly: new(0)}).KeepMonthly
+	}),
+	keepKey("backups.second.keepYearly", func(p model.BackupPolicy) *int {
+		return cmp.Or(p.Second, &model.SecondBackupPolicy{KeepYearly: new(0)}).KeepYearly
+	}),
 	{Path: "backups.second.verifyEvery", Effect: Policy},
 
 	{Path: "standby", Format: model.FormatControls,
@@ -255,6 +264,13 @@ func writesFirst(c Change) bool {
 }
 
 func hasSecond(d model.Document) bool { return d.Backups != nil && d.Backups.Second != nil }
+
+// keepKey returns the row of a number of long-term backups, whose omission would expire them.
+func keepKey(path string, count func(model.BackupPolicy) *int) Key {
+	return Key{Path: path, Effect: Policy, Format: model.FormatInPlace, Off: offValue(0), Omitted: func(c Change) bool {
+		return c.Old.Backups != nil && c.Next.Backups != nil && count(*c.Next.Backups) == nil && *cmp.Or(count(*c.Old.Backups), new(0)) > 0
+	}}
+}
 
 // retention returns that of the first repository, which is also the second one's default.
 func retention(d model.Document) model.Period { return d.Backups.WithDefaults().Retention }

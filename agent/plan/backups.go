@@ -98,7 +98,7 @@ func (s backupSchedule) work(p *proposal) {
 		s.attempt(p, model.OpBackupExpire, args, s.healthyWorkers())
 	}
 	if len(p.steps) == 0 && s.verifyIsDue() {
-		s.attempt(p, model.OpBackupVerify, model.BackupArgs{}, s.healthyWorkers())
+		s.verify(p)
 	}
 	if len(p.steps) == 0 && s.backupIsDue() {
 		s.create(p)
@@ -191,6 +191,31 @@ func (s backupSchedule) create(p *proposal) {
 	s.attempt(p, model.OpBackupCreate, model.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
 }
 
+// roomPatience is how long a verification waits for the only node that has room for it.
+const roomPatience = 10 * time.Minute
+
+// verify proposes a test restore on a node with room for it. If no node has any, the backup's files
+// are checked instead.
+func (s backupSchedule) verify(p *proposal) {
+	workers, size := s.healthyWorkers(), s.Catalog.Newest().Size
+	roomy := slices.DeleteFunc(slices.Clone(workers), func(w backupWorker) bool { return !facts.FitsVerification(w.Service, size) })
+	var args model.BackupArgs
+	returning := firstNode(s.c.Serving, func(n upgrade.Node) bool {
+		away := max(s.c.UnreachableFor(n), s.c.Elapsed(cmp.Or(n.View.DownSince, s.c.Now)))
+		svc := s.c.ServiceOn(n)
+		return svc.LastKnown().Room != nil && svc.LastKnown().Initialised && facts.FitsVerification(svc, size) && away < roomPatience
+	})
+	if len(roomy) > 0 {
+		workers = roomy
+	} else if returning != nil {
+		p.wait("backup", returning.ID(), "the verification is waiting for %s, which has room for it", returning.Name())
+		return
+	}
+	// An engine can find less room than it has reported, and checks the files only then.
+	args.MayOnlyCheck = s.c.State.Format >= model.FormatInPlace && s.traits.Delta && (len(roomy) == 0 || s.Verify.Failures >= len(roomy))
+	s.attempt(p, model.OpBackupVerify, args, workers)
+}
+
 // verifyIsDue reports whether a verification should run now. A backup that is due at the same time
 // goes first, so that the new backup is verified.
 func (s backupSchedule) verifyIsDue() bool {
@@ -206,7 +231,7 @@ func (s backupSchedule) verifyIsDue() bool {
 		return true
 	case s.Policy.VerifyEvery == model.Never:
 		return false
-	case s.Verified != nil && s.Verify.Error == "":
+	case cmp.Or(s.Verified, s.Checked) != nil && s.Verify.Error == "":
 		due = s.Policy.NextAfter(s.Verify.Began, s.Policy.VerifyEvery)
 	}
 	return !s.c.Now.Before(due) && (!s.Create.Began.Before(due) || s.Create.Error != "" || !s.backupIsDue())
@@ -214,15 +239,15 @@ func (s backupSchedule) verifyIsDue() bool {
 
 // expiry returns the arguments of an expiry, and whether it would remove anything.
 func (s backupSchedule) expiry() (args model.BackupArgs, due bool) {
-	keep, ok := s.ToKeep()
+	args, ok := s.ExpiryArgs(s.c.Now)
 	if !ok || s.Catalog.Newest() == nil || s.c.State.Frozen != nil ||
 		s.Expire.Step > max(s.Create.Step, s.Verify.Step, s.Prepare.Step) {
 		return args, false
 	}
-	args = model.BackupArgs{Cutoff: s.c.Now.Add(-s.Policy.Retention.Std()), Keep: keep}
-	own := s.Catalog.From(s.c.State.ExpiresFrom(s.Second))
-	unlisted := own.Omitted > 0 && s.Expire.Step < s.Create.Step
-	return args, unlisted || s.Expire.Error != "" || own.Expired(args.Cutoff, cmp.Or(keep, s.Catalog.Newest().ID)) > 0
+	own := model.BackupState{Catalog: s.Catalog.From(s.c.State.ExpiresFrom(s.Second)), Damaged: s.Damaged}
+	unlisted := own.Catalog.Omitted > 0 && s.Expire.Step < s.Create.Step
+	expired, _ := own.Expiry(args)
+	return args, unlisted || s.Expire.Error != "" || len(expired) > 0
 }
 
 // healthyWorkers returns the workers whose databases are healthy and not about to be disrupted.

@@ -107,7 +107,7 @@ var hazards = []hazard{
 	// Only n2 has space for a second copy of the data.
 	{"S", true, true, func(x *sit) {
 		for _, name := range []string{"n1", "n3"} {
-			x.instance(name, func(in *instance) { in.Detail = &model.Detail{CloneSpace: new(model.Bytes(1 << 20))} })
+			x.instance(name, func(in *instance) { in.Room = &model.CopyRoom{} })
 		}
 	}},
 	// Archiving fails, and n3 confirms no commits.

@@ -49,7 +49,7 @@ func Next(s model.State, v model.View, now time.Time) model.Decision {
 	if len(d.Steps)+len(d.Transitions)+len(d.Cancel)+len(d.Waits) == 0 {
 		return only(model.RuleUpgrade, wait("idle", "", "nothing to do"))
 	}
-	return recloneSuperseded(c, d)
+	return equipClones(c, v, recloneSuperseded(c, d))
 }
 
 func only(name model.Rule, w *model.Wait) model.Decision {

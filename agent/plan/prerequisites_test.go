@@ -12,21 +12,21 @@ import (
 func TestRestoreDoesNotFenceUntilEnoughReplicasCanBeCloned(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		space           *model.Bytes
+		space           *model.CopyRoom
 		disk            *model.Disk
 		blocked, warned bool
 	}{
-		"enough space":                 {new(model.Bytes(1 << 30)), nil, false, false},
-		"too little":                   {new(model.Bytes(9)), nil, true, false},
+		"enough space":                 {&model.CopyRoom{Beside: 1 << 30}, nil, false, false},
+		"too little":                   {&model.CopyRoom{Beside: 9}, nil, true, false},
 		"unknown space":                {nil, nil, false, false},
 		"a small disk that compresses": {nil, &model.Disk{Free: 5, Size: 9}, false, true},
-		"a small disk among others":    {new(model.Bytes(1 << 30)), &model.Disk{Free: 5, Size: 9}, false, false},
+		"a small disk among others":    {&model.CopyRoom{Beside: 1 << 30}, &model.Disk{Free: 5, Size: 9}, false, false},
 		"a small disk for the WAL":     {nil, &model.Disk{Path: "/data/redo", Free: 5, Size: 9}, false, false},
 	} {
 		x := backedUp(func(b *backupState) { b.Listed, b.Catalog.Backups[0].Size = t0, 10 }).silent("n3", time.Second).
 			document(func(d *model.Document) {
 				d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
-			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: tt.space, Disk: tt.disk} }).
+			}).instance("n1", func(in *instance) { in.Room, in.Detail = tt.space, &model.Detail{Disk: tt.disk} }).
 			service("n2", func(s *model.ServiceStatus) { s.Backups = &model.BackupTraits{WALDirectory: "redo"} })
 		x.s.Restore = &model.Restore{Phase: model.RestorePreparing}
 		preview, err := plan.PreviewRestore(model.Report{Time: t0, State: x.s, View: x.v})
@@ -53,7 +53,7 @@ func TestRestoreJudgesDiskSpaceByTheSizeAfterReplay(t *testing.T) {
 		x := backedUp(func(b *backupState) { b.Catalog.Backups[0].Size = tt.backup }).silent("n3", time.Second).
 			document(func(d *model.Document) {
 				d.Database.Durability, d.Database.SyncReplicas = model.DurabilityRequired, 1
-			}).instance("n1", func(in *instance) { in.Detail = &model.Detail{CloneSpace: new(model.Bytes(365 << 20))} })
+			}).instance("n1", func(in *instance) { in.Room = &model.CopyRoom{Beside: 237 << 20} })
 		x.s.Restore = &model.Restore{Phase: model.RestoreReady, Since: t0, Node: "n2", Slot: "db",
 			Restored: &model.RestorePoint{Backup: "b1", Size: tt.restored}}
 		d := plan.Next(x.s, x.v, t0)

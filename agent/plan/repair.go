@@ -29,7 +29,7 @@ func repairServices(c *facts.Cluster, p *proposal) {
 	}
 	for _, n := range c.Nodes {
 		// A node outside the Raft group cannot read a step.
-		if n.Suffrage == "" || !n.View.Reachable || !n.View.Known || !shouldRun(c, n) {
+		if n.Suffrage == "" || !n.View.Reachable || !n.View.Known || !shouldRun(c, n) || isGivenToRestore(c, n) {
 			continue
 		}
 		for _, declared := range n.Member.Services {

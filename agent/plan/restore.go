@@ -15,7 +15,7 @@ import (
 
 // A restore makes a copy on one node while the cluster serves, fences the primary, commits an epoch
 // for the copy's node and activates the copy. Repair then starts it, restorePrimary promotes it,
-// and the other nodes are re-cloned as superseded. Its phase is stored in State.Restore.
+// and the other nodes are rewound or re-cloned. Its phase is stored in State.Restore.
 
 type restore struct {
 	*model.Restore
@@ -103,6 +103,8 @@ func (r restore) whyNodeIsGivenUp() string {
 		return c.Name(r.Node) + " is leaving the cluster"
 	case !r.node.Settings.Promotable():
 		return r.node.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
+	case r.IsOverwriting(r.Node) && r.node.Primary:
+		return r.node.Name() + " has become the primary"
 	case c.IsOverdue(r.node), r.In(model.RestoreFencing) && c.UnreachableFor(r.node) >= facts.ReportGrace:
 		return r.node.Name() + " is unreachable"
 	case r.In(model.RestoreFencing) && r.node.Member.Want != model.WantActive:
@@ -189,8 +191,11 @@ func (r restore) prepare(p *proposal) {
 			"may become the primary").
 			With(remedy.Manual(model.ActionBringBack, "", "start one"), remedy.AddNode("add one"), r.cancellation()))
 	default:
-		w := chooseWorker(workers, r.Failures, r.Failed)
-		p.transition(model.Transition{Kind: model.TransitionPlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
+		if at, w := r.place(workers); w != nil {
+			r.awaitRoom(p, w.With(remedy.Other("free disk space"), r.cancellation()))
+		} else {
+			p.transition(model.Transition{Kind: model.TransitionPlaceRestore, Node: at.ID(), Slot: at.Service.Slot, InPlace: at.inPlace})
+		}
 	}
 }
 
@@ -225,10 +230,17 @@ func (r restore) step(op model.Op) model.Step {
 
 // copy proposes the step that restores the backup into a copy. Its outcome ends the phase.
 func (r restore) copy(p *proposal) {
+	if r.IsOverwriting(r.Node) && !r.c.Steps.IsRunning(model.OpRestoreCopy) && !r.isVacated() {
+		r.vacate(p)
+		return
+	}
 	p.wait("restore", r.Node, "%s is restoring a copy of the database (recovery target: %s)", r.node.Name(), r.Target)
 	if !r.c.Steps.IsRunning(model.OpRestoreCopy) {
 		st := r.step(model.OpRestoreCopy)
-		st.Attempt = r.Failures + 1
+		if st.Attempt = r.Failures + 1; r.IsOverwriting(r.Node) {
+			st.Args.From, st.Args.Backup.Consent = r.c.PrimaryService().Address, r.Consent
+			st.Args.Backup.InPlace = true
+		}
 		p.step(st)
 	}
 }

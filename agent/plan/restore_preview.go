@@ -22,6 +22,10 @@ type RestorePreview struct {
 	Backup model.Backup
 	// Node would restore the copy.
 	Node model.NodeID
+	// Copy is how that node would make the copy.
+	Copy model.CopyPlan
+	// Rewinds reports that the other nodes could be rewound instead of cloned.
+	Rewinds bool
 	// Ranges are the times that can be restored once the primary has archived its WAL.
 	Ranges []model.RestoreRange
 	// NeedsEmpty is copied from model.BackupTraits.
@@ -55,7 +59,12 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	case b.Listed.IsZero():
 		return preview, refusal("the cluster has not been able to read its backup repository yet; see `ferryman status`")
 	}
-	preview.Node, preview.NeedsEmpty = workers[0].ID(), traits.NeedsEmpty
+	at, noRoom := restore.place(workers)
+	if noRoom != nil {
+		return preview, refusal(noRoom.Reason)
+	}
+	preview.Node, preview.NeedsEmpty = at.ID(), traits.NeedsEmpty
+	preview.Copy, preview.Rewinds = at.plan(b, restore.size()), c.ClonesFromBackup(at.Node)
 	catalog := b.Catalog
 	if traits.PointInTime {
 		catalog.Ranges = reachableRanges(c, r, b)
@@ -64,7 +73,7 @@ func PreviewRestore(r model.Report) (RestorePreview, error) {
 	var err error
 	preview.Backup, err = catalog.Base(preview.Target, traits.PointInTime)
 	placed := *restore.Restore
-	placed.Node, restore.Restore, restore.node = preview.Node, &placed, workers[0].Node
+	placed.Node, restore.Restore, restore.node = preview.Node, &placed, at.Node
 	verdict := disruption.Preview(c, disruption.Action{Kind: disruption.Replace, Node: preview.Node, Size: preview.Backup.Size})
 	if w := cmp.Or(restore.whyNotFenced(), verdict.Prefixed("%s is waiting: ", disruption.Replace).Wait("")); w != nil && c.State.Primary.Epoch > 0 && !proof.FencedForRestore(c.State) {
 		preview.Obstacle = w.Reason

@@ -34,8 +34,7 @@ func hideSuperseded(s model.State, v model.View) model.View {
 				if s.Major.Holds(id) {
 					in.Reason = "the node's data are not of the cluster's major version"
 				} else if s.Restore != nil {
-					in.Reason = "a restore has superseded the node's data, which will be moved to a " +
-						"preserved directory and replaced"
+					in.Reason = "a restore has superseded the node's data, which will be replaced"
 				}
 				svc.Instance = in
 			}
@@ -94,6 +93,17 @@ func recloneSuperseded(c *facts.Cluster, d model.Decision) model.Decision {
 			// preserved. The start goes ahead only if the engine cannot clone a stopped database.
 			st.Op, st.Args.Force = model.OpClone, true
 			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
+		case st.Op == model.OpStart && c.HasDelta(primary):
+			// This engine can, and a start would empty the unlogged tables that it has refused to overwrite.
+			st.Op, st.Args.Force = model.OpClone, true
+			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
+			var retry proposal
+			retry.attempt(c, st, 0)
+			for i := range retry.waits {
+				retry.waits[i].Rule = st.Rule
+			}
+			d.Steps, d.Waits = append(d.Steps, retry.steps...), append(d.Waits, retry.waits...)
+			continue
 		}
 		d.Steps = append(d.Steps, st)
 	}

@@ -1,6 +1,7 @@
 package reconcile_test
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -18,6 +19,8 @@ import (
 // 750000000000.
 const firstWithBackups = kinds / 4 * 3
 
+var tightWorlds = flag.Int("world.tight", 6, "number of seeds whose disks have no room for a second copy")
+
 // backupModel is a world's backup repositories, and the copies that nodes have restored from them.
 type backupModel struct {
 	archivist     *rand.Rand // nil if the world has no backups
@@ -26,6 +29,8 @@ type backupModel struct {
 	// chooser picks the repository of an incident. It is nil if the world has no second one.
 	chooser *rand.Rand
 	copies  map[*simNode]restoredCopy
+	// tight reports that the disks have no room for a second copy once a backup has been restored.
+	tight bool
 }
 
 type simRepository struct {
@@ -67,6 +72,8 @@ func (w *world) chooseBackups(seed uint64) {
 	w.backupTraits = model.BackupTraits{
 		Incremental: dice.IntN(2) == 0, PointInTime: dice.IntN(2) == 0, NotDuringUpgrade: dice.IntN(3) == 0,
 	}
+	w.tight = seed%4 == 2 && w.kind == kindStops
+	w.backupTraits.Delta = w.tight
 	if dice.IntN(4) > 0 {
 		return
 	}
@@ -174,6 +181,10 @@ func (w *world) showBackups(n *simNode, st *model.NodeStatus) {
 		return
 	}
 	st.Services[0].Backups = &w.backupTraits
+	unverified := func(b *model.BackupSet) bool { return b.Verified == nil }
+	if w.tight && n.db.initialised && w.state.Format >= model.FormatInPlace && !slices.ContainsFunc(w.state.BackupSets(), unverified) {
+		st.Services[0].Instance.Room = &model.CopyRoom{}
+	}
 	for _, r := range n.running {
 		st.Running = append(st.Running, r.step.ID)
 	}
@@ -209,17 +220,19 @@ func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail 
 		}
 		out.Backup = fmt.Sprint("b", st.ID)
 		repo.stored = append(repo.stored, storedBackup{
-			ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now,
+			ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now, Size: 1,
 			data: savedData{true, slices.Clone(d.log), d.history, d.past},
 		})
 		w.counts["backups"+model.InRepository(args.Second)]++
 	case model.OpBackupExpire:
-		expired := catalog.Expired(args.Cutoff, args.Keep)
-		if v := w.state.BackupSet(args.Second).Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
-			w.violated("backups", "the last verified backup %s has expired", v.Backup)
+		expired, _ := (&model.BackupState{Catalog: catalog}).Expiry(*args)
+		for _, gone := range expired {
+			if v := w.state.BackupSet(args.Second).Verified; v != nil && v.Backup == gone.ID {
+				w.violated("backups", "the last verified backup %s has expired", v.Backup)
+			}
+			repo.stored = slices.DeleteFunc(repo.stored, func(b storedBackup) bool { return b.ID == gone.ID })
 		}
-		repo.stored = repo.stored[expired:]
-		w.counts["expired backups"] += expired
+		w.counts["expired backups"] += len(expired)
 	case model.OpBackupVerify, model.OpRestoreCopy:
 		base, err := catalog.Base(args.Target, false)
 		if out.Backup, out.Invalid = base.ID, err != nil; err != nil {
@@ -229,6 +242,10 @@ func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail 
 		if out.Damaged = b.damaged; b.damaged {
 			w.counts["damaged backups found"]++
 			return res, "the backup is damaged"
+		}
+		if out.Checked = args.MayOnlyCheck; out.Checked {
+			w.counts["checked backups"]++
+			return res, ""
 		}
 		end := model.Place{History: b.data.history, Position: uint64(len(b.data.log))}
 		out.Restored = &model.RestorePoint{Backup: b.ID, End: end}
@@ -240,6 +257,27 @@ func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail 
 	catalog := repo.catalog()
 	out.Catalog = &catalog
 	return res, ""
+}
+
+// beginOverwrite gives up the data of n if the engine could prove that they have no writes of their
+// own. Otherwise the step preserves them, as a rewind would.
+func (w *world) beginOverwrite(n *simNode, st model.Step) {
+	src := w.byAddress(st.Args.From)
+	proven := src != nil && src.alive && src.db.running && w.reaches(n, src) && prefix(n.db.log, src.db.log)
+	if !st.Overwrites() || !n.db.initialised || !proven && !w.state.IsSuperseded(n.id) {
+		return
+	}
+	if n.db.writable {
+		w.violated("I1", "%s accepts writes while its data are overwritten", n.name)
+	}
+	if st.Op == model.OpClone && !st.Args.Force && !n.db.running { // the step will fail
+		return
+	}
+	w.log("%s gives up its data", n.name)
+	w.counts["copies in place by "+string(st.Op)]++
+	running := n.db.running && st.Op == model.OpClone // a simulated clone needs its server
+	w.discardData(n)
+	n.db.running, n.db.diverged = running, false
 }
 
 func (w *world) activate(n *simNode, st model.Step) (fail string) {
@@ -319,7 +357,9 @@ func (w *world) checkBackups() {
 		return
 	}
 	without := w.state
-	without.Backups, without.SecondBackups = nil, nil
+	if !w.tight { // there, a clone reads the catalog
+		without.Backups, without.SecondBackups = nil, nil
+	}
 	without.Steps = slices.DeleteFunc(slices.Clone(without.Steps), running)
 	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
 	preparesMajor := slices.ContainsFunc(want, func(action any) bool { // a major upgrade may wait for a backup
@@ -438,6 +478,26 @@ func TestWorldWithBackups(t *testing.T) {
 		"backups", "expired backups", "repository outages", "restores complete", "restores failed", "bootstraps",
 		"backups in the second repository", "restores complete in the second repository",
 	} {
+		if counts[what] == 0 {
+			t.Errorf("no seed had any %s", what)
+		}
+	}
+}
+
+func TestWorldWithFullDisks(t *testing.T) {
+	t.Parallel()
+	counts := map[string]int{}
+	for i := range *tightWorlds {
+		seed := uint64(kindStops)*kinds + firstWithBackups + 4*uint64(i) + 2
+		w, err := runWorld(seed, false, "")
+		if err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+		for what, count := range w.counts {
+			counts[what] += count
+		}
+	}
+	for _, what := range []string{"copies in place by clone", "copies in place by restore-copy", "checked backups"} {
 		if counts[what] == 0 {
 			t.Errorf("no seed had any %s", what)
 		}

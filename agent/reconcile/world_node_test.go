@@ -179,6 +179,7 @@ func (w *world) run(n *simNode, st model.Step) {
 	}
 	n.running[laneOf(st)] = r
 	w.log("%s begins step %d: %s %s", n.name, st.ID, st.Op, st.Args.Version)
+	w.beginOverwrite(n, st)
 	if w.auto {
 		w.deliverState(n) // a node reads the step from its own copy of the state
 		w.after(r.ends.Sub(w.now), func() { w.finish(n) })

@@ -29,6 +29,7 @@ type backupLane struct {
 
 	mu       sync.Mutex
 	progress *model.BackupProgress
+	pace     pace
 	opening  map[string]chan struct{} // by directory; closed when awaitStorage has opened it
 }
 
@@ -71,6 +72,7 @@ func (l *backupLane) awaitStorage(ctx context.Context, dir string) error {
 func (l *backupLane) setProgress(p model.BackupProgress) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	p.Work = l.pace.measure(p.Work, time.Now())
 	changed := l.progress == nil || *l.progress != p
 	l.progress = &p
 	return changed
@@ -173,6 +175,7 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	}
 	selected := r.journal.selection(w.svc.Slot)
 	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore
+	job.InPlace, job.Consent = args.InPlace, args.Consent
 	if version := selected.Selected.Version; version != "" {
 		release, err := r.findRelease(w.svc.Service.Engine, version, selected.Digest)
 		if err != nil {
@@ -289,7 +292,7 @@ func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.Bac
 	case model.OpBackupExpire:
 		err = expireBackups(ctx, e, job, *s.Args.Backup, w.r.replicatedState().ExpiresFrom(job.Second))
 	case model.OpBackupVerify:
-		err = verifyBackup(ctx, e, job, out)
+		err = verifyBackup(ctx, e, job, s.Args.Backup.MayOnlyCheck, out)
 	case model.OpRestoreCopy:
 		job.Target = s.Args.Backup.Target
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil && w.r.deps.CheckRestore != nil {
@@ -372,23 +375,21 @@ func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Backup
 // knows only the newest part of the catalog.
 func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, args model.BackupArgs, from time.Time) error {
 	catalog, err := e.ListBackups(ctx, job)
-	if catalog = catalog.From(from); err != nil || catalog.Newest() == nil {
+	own := model.BackupState{Catalog: catalog.From(from), Damaged: job.Damaged}
+	expired, kept := own.Expiry(args)
+	if err != nil || len(expired) == 0 {
 		return err
 	}
-	n := catalog.Expired(args.Cutoff, cmp.Or(args.Keep, catalog.Newest().ID))
-	// A restore to a time after a damaged backup needs the preceding backup.
-	known := model.BackupState{Catalog: catalog, Damaged: job.Damaged}
-	for n > 0 && (known.Suspect(n) || catalog.Backups[n].Incremental) {
-		n--
-	}
-	if n == 0 {
-		return nil
-	}
-	job.Expired, job.Backup = catalog.Backups[:n], catalog.Backups[n]
+	job.Expired, job.Backup, job.Pinned = expired, own.Catalog.Backups[kept], own.Pinned(args.Restored, args.Months, args.Years)
 	return e.ExpireBackups(ctx, job)
 }
 
-func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *model.BackupResult) error {
+// backupChecker is an engine that can check a backup and the log after it without restoring them.
+type backupChecker interface {
+	CheckBackup(context.Context, dbhooks.BackupJob) error
+}
+
+func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, mayOnlyCheck bool, out *model.BackupResult) error {
 	job.Damaged = nil // a verification may clear a backup
 	job, err := planFromCatalog(ctx, e, job, model.RestoreTarget{})
 	if err != nil {
@@ -396,7 +397,15 @@ func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Backu
 	}
 	out.Backup = job.Backup.ID
 	point, err := e.VerifyBackup(ctx, job)
-	if err != nil {
+	if checker, ok := e.(backupChecker); ok && mayOnlyCheck && errors.Is(err, dbhooks.ErrNoRoom) {
+		if err = checker.CheckBackup(ctx, job); err == nil {
+			out.Checked = true
+			return nil
+		}
+	}
+	if err != nil && strings.Contains(err.Error(), "backup "+out.Backup) {
+		return err
+	} else if err != nil {
 		return fmt.Errorf("backup %s: %w", out.Backup, err)
 	}
 	point.Backup = cmp.Or(point.Backup, out.Backup)

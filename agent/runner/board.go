@@ -98,6 +98,7 @@ func withoutVolatileFields(n model.NodeStatus) model.NodeStatus {
 	n.Services = slices.Clone(n.Services)
 	for i := range n.Services {
 		n.Services[i].Instance.Position, n.Services[i].Instance.Lag, n.Services[i].Instance.Detail = 0, 0, nil
+		n.Services[i].Instance.Room = nil
 		n.Services[i].Instance.Archive = lastingArchive(n.Services[i].Instance.Archive)
 		n.Services[i].Instance.SecondArchive = lastingArchive(n.Services[i].Instance.SecondArchive)
 	}

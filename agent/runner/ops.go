@@ -20,7 +20,7 @@ type effect struct {
 
 var (
 	errInterrupted = errors.New("the agent exited during this operation, so the result is unknown; " +
-		"check the state of the service; a retry starts the operation from the beginning")
+		"check the state of the service")
 	errLost = errors.New("the agent's operation journal was lost, so this operation may have run " +
 		"partly; check the state of the service; a retry starts it from the beginning")
 )

@@ -330,6 +330,7 @@ func (r *Runner) execute(ctx context.Context, s model.Step, began time.Time, dou
 	}
 	if err != nil {
 		out.Status, out.Reason = model.StatusFailed, failureReason(ctx, err)
+		out.Result.NoRoom = errors.Is(err, dbhooks.ErrNoRoom) && r.replicatedState().Format >= model.FormatInPlace
 		if host := (install.NotReady{}); errors.As(err, &host) {
 			out.Result.Blockers = []string{model.Brief(host.Error())}
 		} else if blocked, ok := errors.AsType[*dbhooks.BlockedError](err); ok {

@@ -53,6 +53,7 @@ type watcher struct {
 	heard    bool      // the database has responded since this agent started
 	replied  time.Time // when the engine last gave a complete report
 	moved    time.Time // when Instance.Work last made progress
+	pace     pace      // of Instance.Work
 	ending   string    // the start whose server an operation has stopped
 	upstream upstream
 	probes   []model.Probe
@@ -270,6 +271,11 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 		instance.Writable, instance.Role = false, ""
 	}
 	instance.Before, instance.Earlier = w.previousPositions(instance)
+	if instance.Work != nil {
+		instance.Work = new(w.pace.measure(*instance.Work, time.Now()))
+	} else {
+		w.pace = pace{}
+	}
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
 	}
@@ -337,7 +343,7 @@ func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 		last.Adoption = cmp.Or(i.Adoption, last.Adoption)
 		if err == nil { // the engine knows these without the server
 			last.Incompatible, last.HostChanged, last.DiskFailed = i.Incompatible, i.HostChanged, i.DiskFailed
-			last.Damaged = i.Damaged
+			last.Damaged, last.Room = i.Damaged, i.Room
 		}
 		if err != nil {
 			last.Reason = err.Error()

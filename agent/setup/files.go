@@ -124,6 +124,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	keep := header
 	for _, db := range dbs {
 		add(db.layout.Volumes...)
+		add(configuredDirs(db.Database)...)
 		add(db.layout.ConfigDirs...)
 		all = append(all, file{dropInFor(i, db.unit), header + databaseDropIn(i, configPath, db, len(dbs) > 1) +
 			db.writable(cfg.Backups.Directories...) + roleOrder(db, dbs)})

@@ -50,7 +50,7 @@ func (c *checker) backups(d model.Document) {
 		c.repository("backups.second.repository", s.Repository)
 		c.schedule("backups.second", model.BackupPolicy{
 			Every: s.Every, FullEvery: s.FullEvery, At: *cmp.Or(s.At, new(model.TimeOfDay)),
-			Retention: s.Retention, VerifyEvery: s.VerifyEvery,
+			Retention: s.Retention, KeepMonthly: s.KeepMonthly, KeepYearly: s.KeepYearly, VerifyEvery: s.VerifyEvery,
 		})
 	}
 
@@ -82,12 +82,19 @@ func (c *checker) schedule(at string, b model.BackupPolicy) {
 	c.period(at+".every", b.Every)
 	c.period(at+".fullEvery", b.FullEvery)
 	c.period(at+".retention", b.Retention)
+	c.keep(at+".keepMonthly", b.KeepMonthly)
+	c.keep(at+".keepYearly", b.KeepYearly)
 	if b.VerifyEvery != model.Never {
 		c.period(at+".verifyEvery", b.VerifyEvery)
 	}
 	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, at+".fullEvery",
 		"the interval between full backups is %s, which is shorter than %s.every (%s)", b.FullEvery, at, b.Every)
 	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, at+".at", "the value must be a time of day")
+}
+
+func (c *checker) keep(at string, count *int) {
+	const most = 1200
+	c.refuse(count != nil && (*count < 0 || *count > most), at, "expected a number from 0 to %d", most)
 }
 
 func (c *checker) period(at string, p model.Period) {

@@ -69,8 +69,11 @@ func checkAllowed(tx *txn.Tx, m model.Member, st model.Step) error {
 	primary, standby, onPrimary := tx.State.Primary, tx.State.Standby, st.Node == tx.State.Primary.Node
 	switch {
 	case (st.Op.IsHostTask() || is(model.OpCheckShutdown)) && tx.State.Format < model.FormatHosts,
-		is(model.OpRestartPooler) && tx.State.Format < model.FormatTenantPooler:
+		is(model.OpRestartPooler) && tx.State.Format < model.FormatTenantPooler,
+		st.Args.Copy != nil && tx.State.Format < model.FormatInPlace:
 		return txn.Refuse("an older agent in this cluster does not support this operation")
+	case st.Overwrites() && !tx.State.MayOverwrite(st.Node):
+		return txn.Refuse("the node's data must not be overwritten while it may have the only replica of a commit")
 	case is(model.OpShutdown) && !tx.State.Shutdown.KeepsStopped():
 		return txn.Refuse("the cluster is not being stopped")
 	case is(model.OpFence) && onPrimary && st.Rule == model.RuleStandby:

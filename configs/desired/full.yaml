@@ -287,10 +287,13 @@ backups:
   # verified one and those after it. If it is unset, backups from before this cluster used the
   # repository are kept.
   retention: 14d
+  # Number of months whose first full backup is kept beyond the retention.
+  keepMonthly: 0
+  # Number of years whose first full backup is kept beyond the retention.
+  keepYearly: 0
   # Interval between test restores of the newest backup, or never.
   verifyEvery: 7d
-  # Only for RonDB with verifyEvery: never, while an agent is older than 0.8.0. Removes old backups
-  # even though no test restore has passed in this cluster.
+  # Removes old backups even though they could only be checked, and none has ever been restored.
   expireUnproven: false
   # If set, a rollout of another database version first takes a backup unless the newest
   # one is at most this old.
@@ -331,6 +334,10 @@ backups:
     #at: "04:00"
     # How far back a restore from it must be possible. Defaults to backups.retention.
     #retention: 90d
+    # Number of its monthly backups. Defaults to backups.keepMonthly.
+    #keepMonthly: 12
+    # Number of its yearly backups. Defaults to backups.keepYearly.
+    #keepYearly: 7
     # Interval between its test restores, or never. Defaults to backups.verifyEvery.
     #verifyEvery: 30d
 

@@ -35,6 +35,11 @@ func (e *Engine) CheckRepository(ctx context.Context, r dbhooks.Repository) erro
 	return e.backups.CheckRepository(ctx, r)
 }
 
+// CheckBackup checks the files of job.Backup and of the WAL archive without restoring them.
+func (e *Engine) CheckBackup(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.backups.CheckBackup(ctx, job)
+}
+
 // UseStores sets how the engine opens a repository to access its owner record, which pgBackRest has
 // no supported command for. It must be called before any method of dbhooks.BackupEngine. The caller
 // supplies open so that this package does not link an S3 client.

@@ -8,8 +8,10 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/engine"
+	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/preflight"
+	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 )
@@ -40,6 +42,7 @@ func Descriptor() engine.Descriptor {
 		Keys: []string{
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName,
 			Locale, Encoding, Checksums, PGData, tablespaceDirsKey, CloneCommand, CloneFrom,
+			conf.OptionCloneMaxRate, conf.OptionVerifyDir,
 		},
 		UnicodeUsernames: true,
 		Validate:         validateService,
@@ -85,6 +88,12 @@ func validateService(s engine.Service, c engine.Checker) {
 	for _, dir := range configuredTablespaces(s) {
 		c.Absolute(tablespaceDirsKey, dir)
 	}
+	if dir := s.Settings[conf.OptionVerifyDir]; dir != "" {
+		c.Absolute(conf.OptionVerifyDir, dir)
+	}
+	if _, err := repair.ParseMaxRate(s.Settings[conf.OptionCloneMaxRate]); err != nil {
+		c.Errorf(conf.OptionCloneMaxRate, "%v", err)
+	}
 	c.OneOf(Checksums, s.Settings[Checksums], "on", "off")
 	c.OneOf(CloneFrom, s.Settings[CloneFrom], "primary", "replica")
 	if command := s.Settings[CloneCommand]; command != "" && !strings.Contains(command, "PGDATA") {
@@ -93,10 +102,12 @@ func validateService(s engine.Service, c engine.Checker) {
 	}
 }
 
-// configuredDirs returns pgdata, if it is set, and the tablespace directories.
+// configuredDirs returns pgdata and verify_dir, if they are set, and the tablespace directories.
 func configuredDirs(s engine.Service) (dirs []string) {
-	if data := s.Settings[PGData]; data != "" {
-		dirs = append(dirs, data)
+	for _, key := range []string{PGData, conf.OptionVerifyDir} {
+		if dir := s.Settings[key]; dir != "" {
+			dirs = append(dirs, dir)
+		}
 	}
 	return append(dirs, configuredTablespaces(s)...)
 }

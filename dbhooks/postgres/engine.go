@@ -86,7 +86,7 @@ func New(cfg dbhooks.Config) *Engine {
 	e.slots = replication.NewSlotKeeper(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
 	e.collations = newCollationWatcher(e.cfg.Dir, e.dialer)
 	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
-	e.backupMethods = e.backups
+	e.backupMethods, e.repair.Repository = e.backups, e.backups
 	e.standby = standby.New(e.cfg, e.condition, e.data, e.dialer, e.monitor, e.settings, e.server, e.repair, e.backups)
 	e.checker = preflight.New(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.access, e.slots, e.backups)
 	e.reserve = reserve.New(e.cfg, e.data, e.programs, e.dialer)

@@ -78,9 +78,7 @@ func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 		}
 	}
 	describeBallast(data, &out)
-	if out.Detail != nil {
-		out.Detail.CloneSpace = e.data.CloneSpace(data)
-	}
+	out.Room = e.data.CopyRoom(data)
 	out.CheckedNeeds, out.CannotClone = e.cloneCheck.Result()
 	if !out.Writable && !out.Streaming {
 		if out.Detail != nil {

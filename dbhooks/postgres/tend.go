@@ -107,6 +107,9 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		}
 		err = errors.Join(err, e.archive.TendQueue(ctx, in, p))
 	}
+	if in.System != "" && inService {
+		err = errors.Join(err, e.data.RemoveAbandonedDelta(ctx, data))
+	}
 	// A survey is rare, and a good moment to look at everything.
 	steady = err == nil && inService && !e.isSurveyDue()
 	if in.System != "" && e.isSurveyDue() {

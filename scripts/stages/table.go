@@ -56,6 +56,8 @@ var (
 		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 0.7}
 	majorHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=major deb",
 		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 1.2}
+	fullDiskHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=major deb disks",
+		wrappers: []string{"lab run 3"}, memory: "5G", typicalLoad: 1.5}
 	// Each host unpacks a whole release of Debian.
 	upgradableHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=upgradable deb",
 		wrappers: []string{"lab run 3"}, memory: "3G", typicalLoad: 1}
@@ -368,6 +370,10 @@ var table = []stage{
 		flags: "-replacements=12"},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom",
 		needs: "disks"},
+	{name: "PostgreSQL on full ext4", covers: postgresCode + backupCode, suite: fullDiskHosts, tests: "PostgreSQLRecoversOnFullDisks",
+		env: "LAB_DATA=ext4,2G"},
+	{name: "PostgreSQL on full XFS", covers: postgresCode + backupCode, suite: fullDiskHosts, tests: "PostgreSQLRecoversOnFullDisks",
+		env: "LAB_DATA=xfs,2G"},
 	{name: "PostgreSQL backups on hosts", covers: postgresCode + backupCode, suite: postgresHosts, split: true, needs: "s3 disks",
 		tests: "PostgreSQLBackupsOnHosts PostgreSQLBackupFaultsOnHosts PostgreSQLDisasterRecoveryOnHosts"},
 	{name: "PostgreSQL standby cluster on hosts", covers: postgresCode + "standby", suite: postgresSites,
@@ -435,6 +441,10 @@ var table = []stage{
 		tests: "RepeatedFailoversAndSwitchovers RedisDataLossStaysWithinBounds", needs: "redis-releases"},
 	{name: "five hosts", tier: manual, suite: hosts(5), split: true, needs: "apt=prometheus deb=next disks",
 		tests: "RedisSurvivesHostFailures AgentUpgradesOnHosts RedisUpgradesFromPackages AgentPackageUpgradeAndDowngrade"},
+	{name: "recovery benchmark with 1 GB", tier: manual, suite: fullDiskHosts, tests: "LargeRecoveryBenchmark",
+		env: "FERRYMAN_BENCH_GB=1 LAB_DATA=xfs,2500M LAB_STORE=/var/tmp"},
+	{name: "recovery benchmark with 8 GB", tier: manual, suite: fullDiskHosts, tests: "LargeRecoveryBenchmark",
+		env: "FERRYMAN_BENCH_GB=8 LAB_DATA=xfs,11G LAB_STORE=/var/tmp"},
 	{name: "PostgreSQL figures of backups on hosts", tier: manual, suite: postgresHosts,
 		tests: "BackupAndRestoreBenchmark", needs: "s3"},
 	{name: "host replacement benchmark", tier: manual, suite: cloudHosts, tests: "HostReplacementBenchmark", needs: "apt=knot",

@@ -27,7 +27,7 @@ func (c *cluster) checkCommit(before *model.State) {
 	if before.Failover == nil && c.state.Failover != nil && c.excuses&mayFailOver == 0 {
 		c.fail("a failover begins without cause", "%s", c.state.Failover.Why)
 	}
-	if before.Failover != nil && c.state.Primary.Epoch > before.Primary.Epoch {
+	if before.Failover != nil && c.state.Primary.Epoch > before.Primary.Epoch && !c.state.Restore.In(model.RestoreActivating) {
 		c.checkFailover(before)
 	}
 	if sw := c.state.Switchover; sw != nil && before.Switchover == nil && strings.HasPrefix(sw.By, "failback") {
@@ -173,6 +173,8 @@ func (c *cluster) whyNotConverged() string {
 		return "a switchover is open"
 	case s.Suspension != nil:
 		return "a suspension lasts"
+	case s.Restore.Open():
+		return "a restore is open"
 	case len(s.NodeRequests) > 0:
 		return "a request is pending"
 	case c.whyHostsUnfinished() != "":

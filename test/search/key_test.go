@@ -56,6 +56,9 @@ func (c *cluster) key() key {
 	if c.major {
 		c.hashMajor(&h)
 	}
+	if c.tight {
+		c.hashCopies(&h)
+	}
 	if c.elastic {
 		c.hashMembership(&h)
 	}

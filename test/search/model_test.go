@@ -40,6 +40,7 @@ type setup struct {
 	failback     bool
 	elastic      bool // nodes can join and leave
 	provisioned  bool // an API server creates and destroys the hosts
+	tight        bool // there are backups, and no room for a second copy
 
 	// These plant bugs, to test the checks.
 	bug     func(*cluster, *state.Command)      // alters each decision
@@ -60,6 +61,7 @@ type cluster struct {
 	hosts   [len(names)]host
 	servers [len(names) - 1]server
 	membership
+	repository
 
 	granted time.Time // when the lease was last renewed
 	steady  time.Time // when the lease's length last changed
@@ -144,6 +146,9 @@ func newCluster(s setup) cluster {
 	doc.Database.Failover.MaxLagBytes, doc.Database.Failover.Failback = maxLag, s.failback
 	if s.required {
 		doc.Database.Durability = model.DurabilityRequired
+	}
+	if s.tight {
+		doc.Backups = &model.BackupPolicy{Repository: model.Repository{Path: "/backups"}}
 	}
 	if s.halts {
 		doc.Rollout.OnFailure = model.FailureHalt
@@ -391,6 +396,10 @@ func (c *cluster) readySteps() (ready []*model.Step) {
 // finish runs a step and reports its outcome.
 func (c *cluster) finish(st *model.Step) {
 	c.now = c.now.Add(10 * time.Millisecond)
+	if c.tight && c.beginOverwrite(st) {
+		c.react()
+		return
+	}
 	o := model.Outcome{Step: st.ID, Status: model.StatusDone, Began: st.Since, Ended: c.now}
 	if st.After > 0 {
 		told := st.Args.Place()
@@ -400,6 +409,8 @@ func (c *cluster) finish(st *model.Step) {
 	switch h := &c.hosts[number(st.Node)]; {
 	case h.failing == st.Op && !st.Args.Kill:
 		err = errBrokenHost
+	case st.Args.Backup != nil:
+		err = c.runBackupStep(st, &o.Result)
 	case st.Args.Major != nil:
 		err = c.runMajor(st, &o.Result)
 	case st.Service != "":

@@ -27,6 +27,7 @@ var requestKinds = map[string]model.RequestKind{
 	"leave": model.RequestLeave, "rollout undo --major": model.RequestUndoMajor,
 	"rollout release-reserve": model.RequestReleaseReserve, "hosts abort": model.RequestAbortHosts,
 	"hosts continue": model.RequestContinueHosts, "hosts cancel": model.RequestCancelTurn,
+	"restore": model.RequestRestore, "restore --cancel": model.RequestCancelRestore,
 }
 
 var errNotModeled = errors.New("the command is not modeled")
@@ -119,6 +120,11 @@ func (c *cluster) send(r model.Request) error {
 		if !c.major {
 			c.excuses |= mayBeDown
 		}
+	case model.RequestRestore:
+		c.excuses |= mayBeDown // if the restored node fails, the operator must repeat the restore
+		if err := judge.Request(c.state, c.view, c.now, r).Err(); err != nil {
+			return err
+		}
 	case model.RequestReinit, model.RequestRestartNode:
 		if err := c.commit(state.Command{Request: &r}); err != nil {
 			return err
@@ -176,7 +182,7 @@ func (c *cluster) remedies() (remedies []event) {
 		return []event{{name: "repair the hosts", apply: func(c *cluster) bool { return c.repairAll(func(int) bool { return true }) }}}
 	}
 	waits := c.waits
-	if c.elastic { // whether a node can be spared depends on who else is leaving, which the leader's report adds
+	if c.elastic || c.tight { // the leader's report adds whether a node can be spared, and the consents
 		waits = judge.Waits(c.state, c.view, c.now, waits)
 	}
 	for _, w := range waits {

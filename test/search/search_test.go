@@ -50,6 +50,9 @@ var engines = map[string]setup{
 	"preferred":       {prefersFirst: true},
 	"failback":        {prefersFirst: true, failback: true},
 
+	"tight":         {fenceStops: true, required: true, tight: true},
+	"tight-default": {fenceStops: true, byDefault: true, tight: true},
+
 	"elastic":       {fenceStops: true, required: true, elastic: true},
 	"cloud":         {fenceStops: true, required: true, elastic: true, provisioned: true},
 	"cloud-default": {fenceStops: true, byDefault: true, elastic: true, provisioned: true},
@@ -89,6 +92,9 @@ func scenarios() []scenario {
 		cloud   = []string{"cloud"}
 		clouds  = []string{"cloud", "cloud-default", "cloud-redis"}
 		leaves  = commands("leave n1", "leave n2", "leave n3")
+
+		tight  = []string{"tight", "tight-default"}
+		copies = commands("reinit n2", "restore")
 
 		withReserve = []string{"reserve"}
 		approved    = []string{"reserve", "no-reserve"}
@@ -144,6 +150,13 @@ func scenarios() []scenario {
 		{"recovery-stops", core, clouds[1:], then(agentStops, recoveries)},
 		{"recovery-operation", large, clouds, then(slices.Concat(upgrade, commands("switchover n2", "restart n1", "reinit n2")), recoveries)},
 		{"recovery-fault", large, clouds, then(recoveries, slices.Concat(crashes, reboots))},
+
+		{"in-place", quick, tight, then(copies)},
+		{"in-place-lag", quick, tight, then(laggingReplicas, copies)},
+		{"in-place-fault", core, tight, then(copies, faults)},
+		{"in-place-request", core, tight, then(copies, slices.Concat(requests, commands("reinit n3", "restore --cancel", "reinit --cancel n2")))},
+		{"in-place-lag-outage", large, tight, then(laggingReplicas, copies, outages)},
+		{"fault-in-place", large, tight, then(faults, copies)},
 
 		{"default-change", quick, defaults, then(slices.Concat(changes, hostWork))},
 		{"default-fault", quick, defaults, then(faults)},
@@ -249,7 +262,7 @@ func TestSearch(t *testing.T) {
 	for _, sc := range scenarios() {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
-			for s.format = state.Format; s.format >= model.OldestFormat && bound <= *searchBound; s.format-- {
+			for s.format = state.Format; s.format >= s.oldestFormat() && bound <= *searchBound; s.format-- {
 				s := s
 				t.Run(fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), func(t *testing.T) { search(t, s, sc) })
 				bound = min(bound+1, large)

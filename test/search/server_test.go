@@ -57,6 +57,7 @@ type server struct {
 	catchesUp          time.Time // until then it stays connected but receives nothing
 
 	data
+	restored data // the copy of a restore
 	conversion
 	promoted, writable bool
 	written            bool // since it became writable
@@ -177,6 +178,9 @@ func (c *cluster) serviceStatus(s *server) model.ServiceStatus {
 	}
 	if c.major {
 		c.describeMajor(s, &status)
+	}
+	if c.tight {
+		c.describeRoom(s, &status)
 	}
 	if c.elastic {
 		c.describeMachine(s, &status)
@@ -391,6 +395,9 @@ func (c *cluster) clone(s *server, args *model.Args, r *model.Result) error {
 		from := &c.servers[slices.Index(addresses, args.From)-1]
 		if !from.running {
 			return errUnreachable
+		}
+		if c.tight && s.initialised {
+			return errData // there is no room
 		}
 		c.checkReadable("cloned from", s, from)
 		c.checkMajor("cloned", s)

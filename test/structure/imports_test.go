@@ -440,7 +440,7 @@ var folders = []struct {
 		"agent", "agent/config", "agent/installer", "agent/setup", "dbhooks/builtin", "model", "upgrade/install",
 	}},
 	{cmd + "support/review", []string{
-		"agent/plan/assess", "agent/plan/effect", cmd + "support/clients", "dbhooks/builtin", "model", "render", "upgrade",
+		"agent/plan", "agent/plan/assess", "agent/plan/effect", cmd + "support/clients", "dbhooks/builtin", "model", "render", "upgrade",
 	}},
 	{cmd + "support/onhost", []string{
 		"agent", "agent/config", "agent/database", "agent/installer", "agent/rpc", cmd + "cli",

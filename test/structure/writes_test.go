@@ -59,7 +59,7 @@ var mayNotSync = map[string][]string{
 		pg + "pgbackrest.Fetch", pg + "private.write", pg + "repair.pgRewind", pg + "serverconf.write",
 	},
 	"is a log": {
-		"agent/guard.spawn", "apiserver.Start", "dbhooks/postgres.redirectOutput", pg + "repair.Attempt",
+		"agent/guard.spawn", "apiserver.Start", "dbhooks/postgres.redirectOutput", pg + "repair.log",
 		pg + "reserve.recentErrors", rd + "serverlog.Arguments", "systemd.openLog",
 	},
 }

@@ -22,7 +22,7 @@ func BackupsOf(r model.Report, second bool) *model.BackupStatus {
 	out := &model.BackupStatus{
 		Repository: b.Repository, Last: b.Catalog.Newest(), Next: b.Since, Failing: b.Create.Error != "",
 		PointInTime: len(b.Catalog.Ranges) > 0, Ranges: slices.Clone(b.Catalog.Ranges), Verified: b.Verified,
-		Archive: r.View.ArchiveOf(r.State, second), Second: second, Unproven: b.Unproven(),
+		Archive: r.View.ArchiveOf(r.State, second), Second: second, Unproven: b.Unproven(), Checked: b.Checked,
 	}
 	if !b.Create.Began.IsZero() {
 		out.Next = policy.NextAfter(b.Create.Began, policy.Every)
@@ -88,7 +88,7 @@ func withoutSuspectTimes(b *model.BackupState, ranges []model.RestoreRange) (kep
 // keepsExpired reports whether only the lack of a proof keeps backups beyond the retention period.
 func keepsExpired(b *model.BackupSet, now time.Time) bool {
 	newest, cutoff := b.Catalog.Newest(), now.Add(-b.Policy.Retention.Std())
-	if _, ok := b.ToKeep(); ok || !b.Unproven() || newest == nil {
+	if _, ok := b.ToKeep(); ok || !b.Unproven() && b.Checked == nil || newest == nil {
 		return false
 	}
 	// The ages of the omitted backups are unknown.
@@ -115,7 +115,10 @@ func describeProblems(s *model.BackupStatus, b *model.BackupSet, now time.Time) 
 			add("%s: %s", op.what, model.Brief(op.err))
 		}
 	}
-	if keepsExpired(b, now) {
+	if keepsExpired(b, now) && b.Checked != nil {
+		add("the repository keeps growing (%d backups), because no backup has ever been restored; make room for a "+
+			"verification, or set backups.expireUnproven", len(b.Catalog.Backups)+b.Catalog.Omitted)
+	} else if keepsExpired(b, now) {
 		add("the repository keeps growing (%d backups), because unproven backups do not expire; run `%s`",
 			len(b.Catalog.Backups)+b.Catalog.Omitted, b.VerifyCommand())
 	}

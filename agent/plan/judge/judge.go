@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/state"
 	"ferryman/model"
+	"ferryman/upgrade"
 )
 
 // Verdict is the judgement of a request.
@@ -143,8 +144,33 @@ func apply(report model.Report, r model.Request) (_ model.Report, err error) {
 }
 
 func checkRestore(t *trial) error {
-	_, err := plan.PreviewRestore(t.after)
-	return err
+	preview, err := plan.PreviewRestore(t.after)
+	if err != nil {
+		return err
+	}
+	if rows := facts.UnloggedRows(t.c.PrimaryService()); rows != "" && preview.Rewinds && !facts.Fits(t.c.PrimaryService(), preview.Copy.Size) {
+		t.cost(model.CostUnreplicatedData, "%s has no room to preserve its data, so %s will be lost", t.c.PrimaryName(), rows)
+	}
+	n, _ := t.c.Node(preview.Node)
+	switch {
+	case preview.Copy.Method != model.CopyInPlace:
+	case !facts.PrimaryHealthy(t.c):
+		t.cost(model.CostLostWrites, "no node has room for a second copy, so the restore overwrites the data on %s, "+
+			"which may have writes that neither the failed primary nor the repository has", n.Name())
+	default:
+		// The preview has refused the harms that nobody can accept.
+		_ = t.addHarms(t.c, disruption.Action{Kind: disruption.Stop, Node: n.ID(), Slot: t.c.State.Primary.Slot, Purpose: disruption.Request})
+		t.addOnlyConfirmer(n)
+	}
+	return nil
+}
+
+// addOnlyConfirmer adds the cost of overwriting the replica n while no other has every commit.
+func (t *trial) addOnlyConfirmer(n upgrade.Node) {
+	if t.c.IsOnlyConfirmer(n) {
+		t.cost(model.CostLostWrites, "%s has no room for a second copy, so its data are overwritten; no other replica "+
+			"has all commits, so some can be lost if the primary fails meanwhile", n.Name())
+	}
 }
 
 func refusal(format string, args ...any) error {

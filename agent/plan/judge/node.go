@@ -34,6 +34,12 @@ func checkNodeRequest(t *trial) error {
 				t.cost(harm.Cost, "%s", harm.Reason)
 			}
 		}
+		if n, _ := t.c.Node(m.ID); t.c.LacksRoomForClone(n) && t.c.ServiceOn(n).LastKnown().Diverged {
+			t.cost(model.CostLostWrites, "%s has no room for a second copy, so its data are overwritten, although they "+
+				"may have writes that the primary lacks", m.Name)
+		} else if t.c.LacksRoomForClone(n) && !t.c.State.IsSuperseded(m.ID) {
+			t.addOnlyConfirmer(n)
+		}
 		return nil
 	case m.ID == t.c.State.Primary.Node:
 		addDifferences(t, "")

@@ -58,8 +58,16 @@ func withLossConsent(s model.State, v model.View, now time.Time, r model.Request
 	if judged.Epoch = s.Primary.Epoch; r.Node == model.AnyNode {
 		judged.Node, judged.Dead = "", true
 	}
-	if Request(s, v, now, judged).has(model.CostLostWrites) {
-		r.Consent = r.Consent.With(model.CostLostWrites)
+	nodes := []string{judged.Node}
+	if r.Kind == model.RequestRestore && r.Node == model.AnyNode { // the cost depends on the node's disk
+		for _, m := range s.Members {
+			nodes = append(nodes, m.Name)
+		}
+	}
+	for _, judged.Node = range nodes {
+		if Request(s, v, now, judged).has(model.CostLostWrites) {
+			r.Consent = r.Consent.With(model.CostLostWrites)
+		}
 	}
 	return r
 }

@@ -39,7 +39,7 @@ func OfUndo(m *model.MajorUpgrade) Action {
 // checkReplacement returns whether enough synchronous replicas could clone the new data. A cluster
 // that accepts no writes anyway is not kept waiting.
 func checkReplacement(c *facts.Cluster, a Action) upgrade.Gate {
-	lack := describeLackOfClones(c, a.Node, a.Size, a.Needs)
+	lack := describeLackOfClones(c, a)
 	if lack == "" || !c.PrimaryService().LastKnown().Writable {
 		return upgrade.Gate{}
 	}
@@ -50,14 +50,10 @@ func checkReplacement(c *facts.Cluster, a Action) upgrade.Gate {
 	return upgrade.Closed("restore", "commits would then lack %s", lack).With(remedies...)
 }
 
-// cloneHeadroom is the space that a new replica needs beside its data, for the WAL that it receives
-// and the backup that follows a restore.
-const cloneHeadroom = model.Bytes(128 << 20)
-
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
-// nodes had to clone data with the given size and RestorePoint.Needs from source. It returns "" if
-// there would be enough.
-func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Bytes, needs string) string {
+// nodes had to clone the data of a Replace. It returns "" if there would be enough.
+func describeLackOfClones(c *facts.Cluster, a Action) string {
+	source, size, needs := a.Node, a.Size, a.Needs
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
 		in := c.ServiceOn(n).LastKnown()
@@ -69,11 +65,13 @@ func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Byte
 			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
 		case needs != "" && in.CheckedNeeds != needs:
 			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data" + upgrade.Detail(in.Reason)
-		case d != nil && d.CloneSpace != nil && *d.CloneSpace < size+cloneHeadroom:
+		case c.FollowsRestoreInPlace(n):
+			missing--
+		case in.Room != nil && in.Room.Beside < size:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
-				n.Name(), (size + cloneHeadroom).Human(), d.CloneSpace.Human())
-		// Without CloneSpace, the one known volume may hold only the WAL or a part of the data.
-		case d != nil && d.CloneSpace == nil && d.Disk != nil && d.Disk.Free < size && d.Disk.Size >= size &&
+				n.Name(), size.Human(), in.Room.Beside.Human())
+		// Without Room, the one known volume may hold only the WAL or a part of the data.
+		case d != nil && in.Room == nil && d.Disk != nil && d.Disk.Free < size && d.Disk.Size >= size &&
 			!holdsOnlyWAL(c, d.Disk):
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
 				n.Name(), size.Human(), d.Disk.Free.Human())
@@ -102,8 +100,8 @@ func holdsOnlyWAL(c *facts.Cluster, d *model.Disk) bool {
 func DescribeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
 	var disks []string
 	for _, n := range c.Serving {
-		d := c.ServiceOn(n).LastKnown().Detail
-		if n.ID() != source && n.Settings.Synchronous() && d != nil && d.CloneSpace == nil && d.Disk != nil &&
+		in := c.ServiceOn(n).LastKnown()
+		if d := in.Detail; n.ID() != source && n.Settings.Synchronous() && d != nil && in.Room == nil && d.Disk != nil &&
 			d.Disk.Size < size && !holdsOnlyWAL(c, d.Disk) {
 			disks = append(disks, n.Name()+" has "+d.Disk.Size.Human())
 		}

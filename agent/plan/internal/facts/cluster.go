@@ -88,6 +88,7 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 	c.excludeIncompatible()
 	c.excludeAbsent()
 	c.demoteForTurn()
+	c.excludeOverwritten()
 	slices.SortFunc(c.Nodes, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
 	})

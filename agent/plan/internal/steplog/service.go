@@ -276,3 +276,8 @@ func (l Log) StoppedByRollout(node model.NodeID, service string) bool {
 		return st != nil && st.Rule == model.RuleUpgrade && !keptRunning(st) && (start == nil || start.ID < st.ID)
 	})
 }
+
+// OpenClones returns the clones that are running on any node.
+func (l Log) OpenClones() Attempts {
+	return l.all(func(st *model.Step) bool { return st.Open() && st.Op == model.OpClone })
+}

@@ -189,7 +189,7 @@ func CheckStep(tx *txn.Tx, m model.Member, st model.Step) error {
 	case st.Op != model.OpBackupExpire:
 		return nil
 	}
-	if keep, ok := b.ToKeep(); !ok || args.Keep != keep {
+	if allowed, ok := b.ExpiryArgs(tx.At); !ok || args.Keep != allowed.Keep || args.Restored != allowed.Restored {
 		return txn.Refuse("old backups were not removed, because that might remove the last verified backup")
 	}
 	return nil
@@ -270,8 +270,14 @@ func backupSucceeded(tx *txn.Tx, b *model.BackupSet, st model.Step, result model
 		tx.Event("backup", model.EventBackupCompleted, st.Node, st.ID, false,
 			"%s backup %s%s was taken on %s in %s%s", kind, result.Backup, where, node, took, size)
 	case model.OpBackupVerify:
+		if result.Checked { // which does not clear damage that a restore has found
+			b.Checked = &model.Verification{Backup: result.Backup, Node: node, At: tx.At, Took: model.Duration(took)}
+			tx.Event("backup", model.EventBackupChecked, st.Node, st.ID, false,
+				"backup %s%s was checked, not restored, on %s in %s: no node has room for a copy", result.Backup, where, node, took)
+			return
+		}
 		forgetDamage(b, result.Backup)
-		if result.Restored != nil {
+		if b.Checked = nil; result.Restored != nil {
 			b.Verified = &model.Verification{
 				RestorePoint: *result.Restored, Node: node, At: tx.At, Took: model.Duration(took),
 			}
@@ -308,6 +314,9 @@ func backupFailed(tx *txn.Tx, b *model.BackupSet, st model.Step, result model.Ba
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
 			b.Verified = nil
 		}
+		if b.Checked != nil && b.Checked.Backup == result.Backup {
+			b.Checked = nil
+		}
 	}
 }
 
@@ -330,6 +339,9 @@ func recordRestoreDamage(tx *txn.Tx, b *model.BackupSet, st model.Step, result m
 	}
 	if b.Verified != nil && b.Suspect(b.Catalog.Index(b.Verified.Backup)) {
 		b.Verified = nil
+	}
+	if b.Checked != nil && b.Suspect(b.Catalog.Index(b.Checked.Backup)) {
+		b.Checked = nil
 	}
 }
 

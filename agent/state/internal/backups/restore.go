@@ -37,7 +37,11 @@ func RequestRestore(tx *txn.Tx, req model.Request) error {
 		tx.State.PartlyRestored = tx.State.Topology != nil
 		FinishRestore(tx, "the restore had stalled, and "+req.By+" requested a new one")
 	}
-	beginRestore(tx, model.Restore{Target: req.Restore, Second: req.Second, By: req.By, Pinned: pinned.ID})
+	r := model.Restore{Target: req.Restore, Second: req.Second, By: req.By, Pinned: pinned.ID}
+	if tx.State.Format >= model.FormatInPlace {
+		r.Consent = req.Consent
+	}
+	beginRestore(tx, r)
 	return nil
 }
 
@@ -117,7 +121,13 @@ func placeRestore(tx *txn.Tx, t model.Transition) error {
 	if err != nil {
 		return err
 	}
-	tx.State.Restore.Node, tx.State.Restore.Slot = m.ID, t.Slot
+	r := tx.State.Restore
+	if t.InPlace && (tx.State.Format < model.FormatInPlace || m.ID == tx.State.Primary.Node) {
+		return txn.Refuse("the data on %s cannot be overwritten by a restore", m.Name)
+	}
+	if r.Node, r.Slot, r.Overwritten = m.ID, t.Slot, ""; t.InPlace {
+		r.Overwritten = m.ID
+	}
 	forgetLeftover(tx, m.ID) // the new copy replaces it
 	tx.EnterRestorePhase(model.RestoreCopying)
 	return nil
@@ -139,14 +149,15 @@ func commitRestore(tx *txn.Tx) error {
 	CancelSteps(tx, "a restore was committed")
 	if p.Epoch > 0 {
 		primary.Replace(tx, m, "restore", "a restore was committed")
+		tx.State.SupersededByRestore = tx.State.Format >= model.FormatInPlace
 	}
 	if tx.State.Topology != nil {
 		tx.Event("restore", model.EventRestoreCommitted, m.ID, 0, false,
 			"%s is loading the backup into the cluster", m.Name)
 	} else {
 		tx.Event("restore", model.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
-			"the backup restored on %s is becoming the cluster's database; any older "+
-				"data will be preserved on each node", m.Name)
+			"the backup restored on %s is becoming the cluster's database; later "+
+				"writes remain in the repository or in preserved directories", m.Name)
 	}
 	tx.EnterRestorePhase(model.RestoreActivating)
 	return nil
@@ -164,6 +175,8 @@ func checkRestoreStep(tx *txn.Tx, st model.Step) error {
 		st.Op == model.OpRestoreCopy && !r.In(model.RestoreCopying),
 		st.Op == model.OpRestoreActivate && !r.In(model.RestoreActivating):
 		return txn.Refuse("the operation belongs to a restore that has ended or moved on to another phase")
+	case st.Overwrites() && !r.IsOverwriting(st.Node):
+		return txn.Refuse("the restore is not to overwrite the node's data")
 	}
 	return nil
 }
@@ -184,7 +197,7 @@ func restoreOutcome(tx *txn.Tx, st model.Step, result model.BackupResult) {
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""
 		tx.Event("restore", model.EventRestoreCopied, st.Node, st.ID, false,
-			"node %s has restored a separate copy of the database from %s", tx.Name(st.Node), r.Restored)
+			"node %s has restored a copy of the database from %s", tx.Name(st.Node), r.Restored)
 		if r.Bootstrap && !tx.State.Initialised && tx.State.Format >= model.FormatDefaultTLS {
 			tx.SetDefaultTLS(result.HadTLS && (tx.State.HasDefaultTLS() || tx.State.MayGetDefaultTLS()),
 				"a restored database keeps the setting of the cluster that took the backups")

@@ -205,6 +205,7 @@ func SupersedeAllBut(tx *txn.Tx, keep model.NodeID) {
 		return id == keep || tx.State.Members[id].Witness
 	})
 	tx.State.Histories, tx.State.Primary.Before, tx.State.Primary.History = nil, "", ""
+	tx.State.SupersededByRestore = false
 	AbandonConversions(tx)
 }
 

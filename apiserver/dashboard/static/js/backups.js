@@ -39,5 +39,6 @@ export function backupsCard(b, times, now) {
         fact("Last backup", b.last ? `${ago(b.last.ended, now)}, ${b.last.incremental ? "incremental" : "full"}` : "none",
           b.failing),
         fact("Next backup", due > 0 ? `in ${age(due)}` : `due for ${age(-due)}`, b.overdue),
-        fact("Last test restore", b.verified ? `${ago(b.verified.at, now)} on ${b.verified.node}` : "none"))));
+        fact("Last test restore", b.verified ? `${ago(b.verified.at, now)} on ${b.verified.node}` : "none"),
+        b.checked ? fact("Checked, not restored", `${ago(b.checked.at, now)} on ${b.checked.node}`) : null)));
 }

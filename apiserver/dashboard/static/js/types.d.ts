@@ -28,6 +28,7 @@ export interface BackupStatus {
   endUnknown?: boolean;
   gap?: string;
   verified?: Verification;
+  checked?: Verification;
   unproven?: boolean;
   archive?: ArchiveStatus;
   problems?: string[];

@@ -64,11 +64,16 @@ func (q Costs) Confirm(c *cobra.Command, report model.Report, r model.Request, p
 
 // ConfirmCosts is Confirm for a command that sends no request, and so implies no consent.
 func (q Costs) ConfirmCosts(c *cobra.Command, costs []model.Cost, p Prompt) error {
-	if err := judge.CheckConsent(model.ConsentTo(q.accepted...), costs); err != nil && !q.mayAsk(c) {
-		return err
-	}
-	_, err := q.ask(c, costs, p)
+	_, err := q.Consent(c, costs, p)
 	return err
+}
+
+// Consent is like ConfirmCosts, and returns what the operator has seen or named.
+func (q Costs) Consent(c *cobra.Command, costs []model.Cost, p Prompt) (model.Consent, error) {
+	if err := judge.CheckConsent(model.ConsentTo(q.accepted...), costs); err != nil && !q.mayAsk(c) {
+		return "", err
+	}
+	return q.ask(c, costs, p)
 }
 
 func (q Costs) mayAsk(c *cobra.Command) bool { return !q.Yes && IsTerminal(c.InOrStdin()) }

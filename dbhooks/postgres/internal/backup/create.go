@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -28,7 +27,7 @@ import (
 
 // BackupTraits implements dbhooks.BackupEngine.
 func (m *Manager) BackupTraits() model.BackupTraits {
-	return model.BackupTraits{Incremental: true, PointInTime: true, WALDirectory: wal.DirName}
+	return model.BackupTraits{Incremental: true, PointInTime: true, Delta: true, WALDirectory: wal.DirName}
 }
 
 // PrepareBackups implements dbhooks.BackupEngine.
@@ -347,85 +346,6 @@ func (m *Manager) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream
 		}
 		return j.Tool.Serve(ctx, stream)
 	})
-}
-
-// ExpireBackups implements dbhooks.BackupEngine.
-func (m *Manager) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error {
-	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error { return j.expire(ctx) })
-}
-
-func (j *Job) expire(ctx context.Context) error {
-	if err := j.requireOwnership(ctx); err != nil {
-		return err
-	}
-	stanza, err := j.Tool.Info(ctx)
-	if err != nil {
-		return err
-	}
-	fulls := slices.DeleteFunc(stanza.Backups, func(b pgbackrest.Backup) bool { return b.Type != "full" })
-	kept := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == j.Backup.ID })
-	if kept < 0 {
-		return fmt.Errorf("full backup %s should be retained, but is missing from the repository", j.Backup.ID)
-	}
-	// pgBackRest removes all WAL whose name precedes that of the oldest retained backup. If that
-	// were a drill's, which has a higher timeline, all of the cluster's WAL would go.
-	listed, err := j.ReadCatalog(ctx)
-	if err != nil {
-		return err
-	}
-	for _, label := range listed.basesAfter(time.Unix(fulls[kept].Timestamp.Stop, 0)) {
-		full, _, _ := strings.Cut(label, "_") // an increment's label begins with that of its full backup
-		if i := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == full }); i >= 0 {
-			kept = min(kept, i)
-		}
-	}
-	isOwn := func(b pgbackrest.Backup) bool { return !slices.Contains(listed.strays, b.Label) }
-	for kept > 0 && !isOwn(fulls[kept]) {
-		kept--
-	}
-	var spared []pgbackrest.Backup
-	for i, b := range fulls[:kept] {
-		if !slices.ContainsFunc(j.Expired, func(expired model.Backup) bool { return expired.ID == b.Label }) {
-			spared = append(spared, b)
-			continue
-		}
-		j.begin("is removing backup "+b.Label, 0)
-		later := fulls[i+1:]
-		next := slices.IndexFunc(later, isOwn)
-		if len(spared) == 0 {
-			err = j.Tool.Expire(ctx, b.Label, len(later)-next)
-		} else if err = j.Tool.Expire(ctx, b.Label, pgbackrest.KeepAll); err == nil && isOwn(b) {
-			err = j.expireWALBetween(ctx, stanza.Databases, b, later[next], spared)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return j.expireStandbyWAL(ctx)
-}
-
-// expireWALBetween removes the WAL from an expired backup to the next one. pgBackRest can remove
-// only all WAL before a backup, which would leave the spared ones without point-in-time recovery.
-func (j *Job) expireWALBetween(
-	ctx context.Context, databases []pgbackrest.Database, expired, next pgbackrest.Backup, spared []pgbackrest.Backup,
-) error {
-	from, to := expired.Archive.Start, next.Archive.Start
-	i := slices.IndexFunc(databases, func(d pgbackrest.Database) bool { return d.ID == expired.Database.ID })
-	if i < 0 || next.Database != expired.Database || from == "" || to <= from ||
-		slices.ContainsFunc(spared, func(b pgbackrest.Backup) bool {
-			return b.Database == expired.Database && b.Archive.Stop >= from && b.Archive.Start < to
-		}) {
-		return nil
-	}
-	known, err := j.manager.knownFolders(ctx, j.Repository, databases[i])
-	if err != nil {
-		return err
-	}
-	known = maps.Clone(known)
-	delete(known, from[:pgbackrest.FolderLength]) // these two are no longer complete
-	delete(known, to[:pgbackrest.FolderLength])
-	j.manager.folders.set(j.Repository, databases[i], known)
-	return j.Tool.Archive(databases[i]).Remove(ctx, from, to, func() { j.advance(1) })
 }
 
 // programFor returns the postgres binary for a backup of the given major version.

@@ -49,6 +49,7 @@ func (m *Manager) RunJob(ctx context.Context, args dbhooks.BackupJob, f func(con
 	defer pgbackrest.DiscardPrefetched(ctx, dir)
 	j := &Job{BackupJob: args, manager: m, data: data, Tool: m.settings.NewTool(args.Repository, dir, data)}
 	major, _ := strconv.Atoi(m.data.Major()) // without data, pgBackRest opens no session
+	j.Tool.Server.Major = major
 	j.Tool.Started, j.Tool.Env = j.watch, append(j.Tool.Env, sessionOptions(major))
 	if args.Second { // both repositories can have the same stanza, whose name pgBackRest locks
 		j.Tool.LockDir += "-second"
@@ -159,8 +160,8 @@ func (j *Job) measure() error {
 	}
 	for _, v := range j.scratch {
 		if d := datadir.DiskUsage(v.Dir); d != nil && j.manager.data.UsableSpace(*d) < 0 {
-			return fmt.Errorf("only %s is free on the file system of %s, so the copying was stopped before "+
-				"it filled the disk; free some space or use another node", d.Free.Human(), v.Dir)
+			return fmt.Errorf("%w: only %s is free on the file system of %s, so the copying was stopped before "+
+				"it filled the disk; free some space or use another node", dbhooks.ErrNoRoom, d.Free.Human(), v.Dir)
 		}
 	}
 	return nil

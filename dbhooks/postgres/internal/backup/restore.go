@@ -18,6 +18,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/repair"
+	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -43,6 +45,8 @@ type restoreRecord struct {
 	System   string `json:"system"`
 	// Volumes are the copy's final directories, each a link and a path.
 	Volumes [][2]string `json:"volumes"`
+	// InPlace reports that the copy is in the directories with datadir.DeltaSuffix.
+	InPlace bool `json:"inPlace,omitempty"`
 	// HasSettings reports that the copy has the primary's ALTER SYSTEM settings.
 	HasSettings bool `json:"hasSettings,omitempty"`
 	// Aside is the suffix of the old data's directories, set once activation has begun. Preserved
@@ -53,6 +57,14 @@ type restoreRecord struct {
 	Active    bool   `json:"active,omitempty"`
 }
 
+// suffix returns the suffix of the spare directories that hold the copy.
+func (r restoreRecord) suffix() string {
+	if r.InPlace {
+		return datadir.DeltaSuffix
+	}
+	return restoreSuffix
+}
+
 // RestoreBackup implements dbhooks.BackupEngine.
 func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
@@ -60,7 +72,7 @@ func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (poi
 		if j.Dir != "" {
 			restore, err = (*RestoredCopy).restoreInto, checkEmpty(j.Dir)
 		} else {
-			err = m.DiscardRestore(ctx, job)
+			err = errors.Join(fsutil.RemoveFiles(m.cfg.Dir, restoreRecordName), m.removeCopies(ctx, j.data, verifySuffix))
 		}
 		if err == nil {
 			point, err = j.restoreTarget(ctx, restore)
@@ -70,20 +82,29 @@ func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (poi
 	return point, err
 }
 
-// restoreBeside restores the copy beside the node's data. It removes the copy if it fails.
+// restoreBeside restores the copy beside the node's data or, with InPlace, over them. A copy beside
+// them is removed if it fails, unless it was only interrupted.
 func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePoint, err error) {
 	j, m := c.Job, c.manager
 	here, err := c.FinalVolumes()
 	if err != nil {
 		return point, err
 	}
+	record := restoreRecord{ID: j.Restore, Target: j.Target, Found: c.Plan.found, Epoch: j.Epoch,
+		System: c.Plan.Database.System(), InPlace: j.InPlace}
 	defer func() {
-		if err != nil {
+		interrupted := ctx.Err() != nil && !errors.Is(context.Cause(ctx), dbhooks.ErrNoRoom)
+		if err != nil && !interrupted {
 			err = errors.Join(fmt.Errorf("backup %s: %w", c.Base.Label, err),
 				m.removeCopies(context.WithoutCancel(ctx), j.data, restoreSuffix))
 		}
 	}()
-	if err := c.Download(ctx, here.Spare(restoreSuffix)); err != nil {
+	if j.InPlace {
+		err = c.overwrite(ctx, here)
+	} else {
+		err = c.Download(ctx, here.Spare(restoreSuffix))
+	}
+	if err != nil {
 		return point, err
 	}
 	taken, err := c.takenTimeline(ctx)
@@ -91,7 +112,8 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePo
 		return point, err
 	}
 	// With archive_mode on and no command, the new timeline's WAL waits for the cluster's archiver.
-	if point, err = c.finishRecovery(ctx, taken, conf.Set("archive_mode", "on")); err != nil {
+	// Recycled segments would be copied by the rewind of each other node.
+	if point, err = c.finishRecovery(ctx, taken, conf.Set("archive_mode", "on"), conf.Set("wal_recycle", "off")); err != nil {
 		return point, err
 	}
 	if c.isClone() {
@@ -99,8 +121,7 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePo
 			return point, err
 		}
 	}
-	record := restoreRecord{ID: j.Restore, Target: j.Target, Found: c.Plan.found, Epoch: j.Epoch, Timeline: taken + 1,
-		System: c.Plan.Database.System()}
+	record.Timeline = taken + 1
 	if record.HasSettings, err = c.copyPrimarySettings(ctx); err != nil {
 		return point, err
 	}
@@ -115,17 +136,49 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePo
 		return point, err
 	}
 	for i, v := range recovered {
-		recovered[i].Dir = datadir.SpareOrigin(v.Dir, restoreSuffix)
+		recovered[i].Dir = datadir.SpareOrigin(v.Dir, record.suffix())
 	}
 	point.Needs = recovered.ListTablespaces()
 	return point, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, record)
+}
+
+// overwrite restores the backup over the data of this replica, which are in the volumes here.
+func (c *RestoredCopy) overwrite(ctx context.Context, here datadir.Volumes) error {
+	m := c.manager
+	st, err := m.data.LoadState()
+	if err == nil {
+		err = repair.CheckReplaceable(st, c.data, model.Args{Epoch: c.Epoch})
+	}
+	if err == nil && st.Torn {
+		err = m.data.ClearTorn(ctx, &st, c.data)
+	}
+	if err = cmp.Or(err, m.removeCopies(ctx, c.data, restoreSuffix)); err != nil {
+		return err
+	}
+	clone := m.repair.NewClone(st)
+	clone.Volumes, clone.Needs.Major, clone.Args = here, c.Plan.Database.Version, &model.CopyArgs{InPlace: true, Consent: c.Consent}
+	if primary, err := m.dialer.OpenSource(ctx, c.Primary); err == nil {
+		primary.Close()
+		clone.Primary = primary
+	} else if !st.HasNothingToPreserve(c.data) && !c.Consent.Covers(model.CostLostWrites) {
+		return fmt.Errorf("cannot check that the primary has all writes of this node: %w", err)
+	}
+	var notes []string
+	err = clone.MakeRoom(report.WithNotes(ctx, &notes), repair.Backup{Size: c.Base.Info.Size, Check: c.CheckFiles(c.Base.Label)})
+	for _, note := range notes {
+		c.Notef("%s", note)
+	}
+	if err != nil {
+		return err
+	}
+	return c.download(ctx, here.Spare(datadir.DeltaSuffix))
 }
 
 // copyPrimarySettings gives a replica's copy the primary's ALTER SYSTEM settings, and reports
 // whether it did. They are not replicated, and all nodes are about to be cloned from the copy.
 func (c *RestoredCopy) copyPrimarySettings(ctx context.Context) (bool, error) {
 	st, err := c.manager.data.LoadState()
-	if err != nil || st.From == "" {
+	if st.From = cmp.Or(st.From, c.Primary); err != nil || st.From == "" {
 		return false, err
 	}
 	var text string
@@ -137,8 +190,8 @@ func (c *RestoredCopy) copyPrimarySettings(ctx context.Context) (bool, error) {
 		err = primary.Query(asking, "select to_json(pg_read_file('"+conf.AutoName+"'))", &text)
 	}
 	if err != nil { // a restore must work without a primary
-		c.Notef("the restored database gets this node's ALTER SYSTEM settings, because the primary's "+
-			"could not be read: %v", err)
+		c.Notef("the restored database gets the ALTER SYSTEM settings of this node or, if its data were overwritten, "+
+			"of the backup, because the primary's could not be read: %v", err)
 		return false, nil
 	}
 	if err := atomicfile.Write(filepath.Join(c.dirs.Data(), conf.AutoName), []byte(text), 0o600); err != nil {
@@ -328,7 +381,7 @@ func (m *Manager) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 			return "", err
 		}
 	}
-	return r.Preserved, m.removeCopies(ctx, data, restoreSuffix)
+	return r.Preserved, errors.Join(m.removeCopies(ctx, data, restoreSuffix), m.data.RemoveDelta(ctx, data, nil))
 }
 
 func (r restoreRecord) volumes() (here datadir.Volumes) {
@@ -347,8 +400,8 @@ func (m *Manager) refreshCopy(
 	if err != nil {
 		return r, err
 	}
-	copied := r.volumes().Spare(restoreSuffix).Data()
-	moving := st.Torn && st.Spare == restoreSuffix || r.Vacated && !st.Torn && m.data.SystemID(st) == r.System
+	copied := r.volumes().Spare(r.suffix()).Data()
+	moving := st.Torn && st.Spare == r.suffix() || r.Vacated && !st.Torn && m.data.SystemID(st) == r.System
 	collides := r.Aside == "" && r.Epoch > 0 &&
 		(job.Epoch > r.Epoch+wal.SpareTimelines || slices.Max(append(wal.HistoryFiles(data), 0)) >= r.Timeline)
 	if !collides && (moving || datadir.HasVersionFile(copied)) {
@@ -356,10 +409,10 @@ func (m *Manager) refreshCopy(
 	}
 	job.Notef("restored the backup a second time, because the data directory from the first restore was " +
 		"no longer usable")
-	job.Target, job.Reach = r.Target, r.Found
+	job.Target, job.Reach, job.InPlace = r.Target, r.Found, r.InPlace
 	if _, err := m.RestoreBackup(ctx, job); err != nil {
 		return r, errors.Join(err, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, restoreRecord{
-			ID: r.ID, Target: r.Target, Found: r.Found, Volumes: r.Volumes, Preserved: r.Preserved})) // for a retry
+			ID: r.ID, Target: r.Target, Found: r.Found, Volumes: r.Volumes, InPlace: r.InPlace, Preserved: r.Preserved})) // for a retry
 	}
 	next := fsutil.LoadRecord[restoreRecord](m.cfg.Dir, restoreRecordName)
 	next.Preserved = r.Preserved
@@ -390,7 +443,7 @@ func (m *Manager) activate(ctx context.Context, r *restoreRecord, data string) e
 		}
 	}
 	if st.Torn {
-		if err := m.data.Install(&st, here, restoreSuffix); err != nil {
+		if err := m.data.Install(&st, here, r.suffix()); err != nil {
 			return err
 		}
 	}
@@ -422,13 +475,13 @@ func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *res
 		if dir := r.volumes().Spare(r.Aside).Data(); strings.HasPrefix(r.Aside, datadir.AsidePrefix) && fsutil.Exists(dir) {
 			r.Preserved = dir // a start of the server has finished an interrupted move
 		}
-		blank := st.IsPlaceholder(data)
+		blank := st.HasNothingToPreserve(data)
 		if r.Aside, r.Vacated = datadir.NewSuffix(datadir.AsidePrefix), false; blank {
 			r.Aside = datadir.NewSuffix(datadir.CopyPrefix)
 		}
 		// The WAL does not contain ALTER SYSTEM, so the node's current file is better than the
 		// backup's.
-		copied := r.volumes().Spare(restoreSuffix).Data()
+		copied := r.volumes().Spare(r.suffix()).Data()
 		text, err := os.ReadFile(filepath.Join(data, conf.AutoName))
 		if err != nil || blank {
 			text, _ = os.ReadFile(filepath.Join(copied, SavedAutoName)) // a backup need not have one
@@ -456,7 +509,7 @@ func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *res
 		}
 	}
 	r.Vacated = true
-	return cmp.Or(err, fsutil.RemoveFiles(r.volumes().Spare(restoreSuffix).Data(), SavedAutoName),
+	return cmp.Or(err, fsutil.RemoveFiles(r.volumes().Spare(r.suffix()).Data(), SavedAutoName),
 		fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r))
 }
 
@@ -477,12 +530,7 @@ func checkEmpty(dir string) error {
 // restoreInto restores a side copy that an operator can start. It removes the copy if it fails.
 func (c *RestoredCopy) restoreInto(ctx context.Context) (point model.RestorePoint, err error) {
 	j := c.Job
-	dirs := datadir.Volumes{{Dir: j.Dir}}
-	for _, t := range c.Base.Tablespaces { // which cannot be inside the data directory
-		dirs[0].Dir = filepath.Join(j.Dir, "data")
-		dirs = append(dirs, datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID.String()),
-			Dir: filepath.Join(j.Dir, "tablespace-"+t.OID.String())})
-	}
+	dirs := c.volumesIn(j.Dir, len(c.Base.Tablespaces) > 0) // which cannot be inside the data directory
 	defer func() {
 		for _, name := range fsutil.Entries(j.Dir) {
 			if err != nil {

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -63,12 +64,12 @@ func (j *Job) NewCopy(ctx context.Context, p RecoveryPlan) (c *RestoredCopy, err
 
 // FinalVolumes returns the directories that the copy will occupy if it replaces the node's data.
 func (c *RestoredCopy) FinalVolumes() (datadir.Volumes, error) {
-	old, err := datadir.VolumesOf(c.data)
+	old, givenUp, err := c.manager.data.KnownVolumes(c.data)
 	if err != nil {
 		return nil, err
 	}
 	here := old.WithoutTablespaces()
-	related := c.manager.data.SystemID(datadir.State{}) == c.Plan.Database.System()
+	related := givenUp || c.manager.data.SystemID(datadir.State{}) == c.Plan.Database.System()
 	for _, t := range c.Base.Tablespaces {
 		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID.String())}
 		if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related {
@@ -79,9 +80,25 @@ func (c *RestoredCopy) FinalVolumes() (datadir.Volumes, error) {
 	return here, c.manager.data.UseVolumes(slices.Concat(old, here))
 }
 
+// volumesIn returns volumes for the whole copy in dir, which is the data directory unless nested.
+func (c *RestoredCopy) volumesIn(dir string, nested bool) datadir.Volumes {
+	dirs := datadir.Volumes{{Dir: dir}}
+	if nested {
+		dirs[0].Dir = filepath.Join(dir, "data")
+	}
+	for _, t := range c.Base.Tablespaces {
+		dirs = append(dirs, datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID.String()),
+			Dir: filepath.Join(dir, "tablespace-"+t.OID.String())})
+	}
+	return dirs
+}
+
 // removeCopies removes the spare directories with a suffix, after stopping any server that a killed
 // agent has left there.
 func (m *Manager) removeCopies(ctx context.Context, data, suffix string) (err error) {
+	if dir := m.verifyDir(); suffix == verifySuffix && dir != "" && fsutil.Exists(dir) {
+		err = errors.Join(postmaster.StopOrKill(ctx, filepath.Join(dir, "data")), os.RemoveAll(dir))
+	}
 	for _, dir := range m.data.Spares(data, suffix) {
 		if !strings.HasSuffix(dir, suffix) { // an operator's own directory, such as main.restored
 			continue
@@ -97,30 +114,51 @@ func (m *Manager) removeCopies(ctx context.Context, data, suffix string) (err er
 	return err
 }
 
-// checkSpace fails early if a copy cannot fit. pgBackRest reports no size for each tablespace, so
-// it counts the free space of all their file systems together.
+// checkSpace fails early if a copy cannot fit into dirs, which it creates.
 func (j *Job) checkSpace(dirs datadir.Volumes, purpose string, size model.Bytes) error {
-	var free model.Bytes
-	seen := map[uint64]bool{}
 	for _, v := range dirs {
-		device, _, known := datadir.FreeSpace(v.Dir)
-		if !known {
-			return nil
-		}
-		if d := datadir.DiskUsage(v.Dir); d != nil && v.Link != wal.DirName && !seen[device] {
-			free, seen[device] = free+max(0, j.manager.data.UsableSpace(*d)), true
+		if err := os.MkdirAll(v.Dir, 0o700); err != nil {
+			return err
 		}
 	}
-	if need := size + datadir.MinCloneWAL; need > free {
-		return fmt.Errorf("%s needs %s in %s, but only %s can be used without risking "+
+	if room, fits := j.manager.data.Fits(dirs, dirs, size, true); !fits {
+		return fmt.Errorf("%w: %s needs %s in %s, but only %s can be used without risking "+
 			"a full disk; free some space (`ferryman set-aside` lists preserved data) or use another node",
-			purpose, need.Human(), dirs.Data(), free.Human())
+			dbhooks.ErrNoRoom, purpose, size.Human(), dirs.Data(), room.Human())
 	}
 	return nil
 }
 
-// Download restores the backup's files into dirs, ready for recovery.
+// Download is like download, for a file system that a running database may need too.
 func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error {
+	if err := c.checkSpace(dirs, "restoring backup "+c.Base.Label, c.Base.Info.Size); err != nil {
+		return err
+	}
+	c.fills(dirs)
+	return c.download(ctx, dirs)
+}
+
+// prepareDelta readies dirs for a restore over their contents, and reports whether they have any.
+func (c *RestoredCopy) prepareDelta(ctx context.Context, dirs datadir.Volumes) (bool, error) {
+	data := dirs.Data()
+	if !slices.ContainsFunc(dirs, func(v datadir.Volume) bool { return len(fsutil.Entries(v.Dir)) > 0 }) {
+		return false, nil
+	}
+	if err := errors.Join(pgbackrest.EndStrayRestores(ctx, filepath.Dir(c.Tool.Dir)), postmaster.StopOrKill(ctx, data)); err != nil {
+		return false, err
+	}
+	// pgBackRest would leave the WAL on another volume, and needs PG_VERSION as a sign of a database.
+	err := os.RemoveAll(filepath.Join(data, wal.DirName))
+	if walDir := dirs.DirOf(wal.DirName); walDir != "" {
+		err = errors.Join(err, os.RemoveAll(walDir), os.MkdirAll(walDir, 0o700))
+	}
+	return true, errors.Join(err, fsutil.RemoveFiles(data, "postmaster.pid"),
+		fsutil.EnsureFile(filepath.Join(data, "PG_VERSION"), []byte(c.Plan.Database.Version+"\n")))
+}
+
+// download restores the backup's files into dirs, ready for recovery. It keeps the files there that
+// are correct, so that it continues an interrupted copy, and fetches only what old data lack.
+func (c *RestoredCopy) download(ctx context.Context, dirs datadir.Volumes) error {
 	c.dirs = dirs
 	tablespaces := map[string]string{}
 	for _, v := range dirs {
@@ -132,19 +170,29 @@ func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error
 		}
 	}
 	data := dirs.Data()
-	c.Tool.Server.Data, c.Tool.LockDir = data, c.Tool.Dir
-	if err := cmp.Or(c.checkSpace(dirs, "restoring backup "+c.Base.Label, c.Base.Info.Size),
-		c.Tool.WriteConfig(), c.Tool.WriteScripts(pgbackrest.UnlimitedBacklog),
+	delta, err := c.prepareDelta(ctx, dirs)
+	if err != nil {
+		return err
+	}
+	c.Tool.Server.Data, c.Tool.LockDir, c.Tool.AllCores = data, c.Tool.Dir, c.hostIsIdle()
+	if err := cmp.Or(c.Tool.WriteConfig(), c.Tool.WriteScripts(pgbackrest.UnlimitedBacklog),
 		pgbackrest.CopyProgram(c.Tool.Dir)); err != nil {
 		return err
 	}
-	c.fills(dirs)
 	c.begin("is restoring backup "+c.Base.Label, c.Base.Info.Size)
-	if err := c.Tool.Restore(ctx, c.Base.Label, tablespaces); err != nil {
+	if err := c.Tool.Restore(ctx, c.Base.Label, tablespaces, delta); err != nil {
+		return err
+	}
+	for _, v := range dirs {
+		if delta && err == nil { // pgBackRest flushes only the files that it has written
+			err = atomicfile.SyncTree(v.Dir)
+		}
+	}
+	if err != nil {
 		return err
 	}
 	c.downloaded = true
-	err := cmp.Or(repair.Relink(dirs), fsutil.RemoveFiles(data, control.StandbySignal, "tablespace_map"),
+	err = cmp.Or(repair.Relink(dirs), fsutil.RemoveFiles(data, control.StandbySignal, "tablespace_map"),
 		conf.EditAuto(data, append([]string{conf.RestoreSetting}, conf.RecoveryTargets...)),
 		fsutil.Ignore(atomicfile.Rename(filepath.Join(data, conf.AutoName), filepath.Join(data, SavedAutoName)), fs.ErrNotExist),
 		atomicfile.Write(filepath.Join(data, control.RecoverySignal), nil, 0o600))
@@ -154,6 +202,12 @@ func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error
 		}
 	}
 	return err
+}
+
+// hostIsIdle reports whether the node's own server is down, so that a job may take all cores.
+func (j *Job) hostIsIdle() bool {
+	p, err := postmaster.Find(j.data)
+	return err == nil && p == nil
 }
 
 // timeline returns the timeline along which the copy recovers.

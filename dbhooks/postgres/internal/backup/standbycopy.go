@@ -136,7 +136,7 @@ func (j *Job) copyStandby(ctx context.Context) (datadir.Volumes, error) {
 	j.fills(dirs)
 	j.begin("is copying the database for a backup", source.Size)
 	j.count(dirs.Size)
-	return dirs, j.manager.repair.BaseBackup(ctx, j.manager.cfg.Address, "", dirs)
+	return dirs, j.manager.repair.BaseBackup(ctx, j.manager.cfg.Address, "", false, dirs)
 }
 
 // settleCopy turns a base backup into a data directory that needs no backup_label. It returns its

@@ -8,12 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
@@ -21,6 +23,9 @@ import (
 	"ferryman/internal/host/child"
 	"ferryman/model"
 )
+
+// connections is max_connections of the server that a verification starts.
+const connections = 20
 
 // VerifyBackup implements dbhooks.BackupEngine.
 func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
@@ -31,34 +36,70 @@ func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (poin
 	return point, err
 }
 
+// CheckBackup checks the files of job.Backup and of the WAL archive without restoring them.
+func (m *Manager) CheckBackup(ctx context.Context, job dbhooks.BackupJob) error {
+	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
+		if _, err := j.planVerification(ctx); err != nil {
+			return err
+		}
+		return j.CheckFiles(j.Backup.ID)(ctx)
+	})
+}
+
+func (j *Job) planVerification(ctx context.Context) (RecoveryPlan, error) {
+	listed, err := j.ReadCatalog(ctx)
+	if err != nil {
+		return RecoveryPlan{}, err
+	}
+	plan, err := listed.planFrom(j.Backup.ID)
+	if err == nil && plan.Gap != "" { // recovery would end there, and prove nothing about later changes
+		err = fmt.Errorf("the backup cannot be recovered to the end of the WAL archive: %s", plan.Gap)
+	}
+	return plan, err
+}
+
+// scratchDirs returns the directories for a verification: beside the data if the backup fits there,
+// and otherwise in verify_dir.
+func (c *RestoredCopy) scratchDirs() (datadir.Volumes, error) {
+	here, err := c.FinalVolumes()
+	if err != nil {
+		return nil, err
+	}
+	dir := c.manager.verifyDir()
+	if _, fits := c.manager.data.Fits(here, nil, c.Base.Info.Size, true); dir == "" || fits && c.manager.data.FitsEach(c.data, nil, c.Base.Info.Size) {
+		return here.Spare(verifySuffix), nil
+	}
+	return c.volumesIn(dir, true), nil
+}
+
+// verifyDir returns this server's own directory in verify_dir, or "".
+func (m *Manager) verifyDir() string {
+	if dir := m.cfg.Extra[conf.OptionVerifyDir]; dir != "" {
+		return filepath.Join(dir, strings.ReplaceAll(m.cfg.Address, ":", "-")+verifySuffix)
+	}
+	return ""
+}
+
 func (j *Job) verify(ctx context.Context) (point model.RestorePoint, err error) {
 	if err := j.manager.removeCopies(ctx, j.data, verifySuffix); err != nil {
 		return point, err
 	}
-	listed, err := j.ReadCatalog(ctx)
+	plan, err := j.planVerification(ctx)
 	if err != nil {
 		return point, err
-	}
-	plan, err := listed.planFrom(j.Backup.ID)
-	if err != nil {
-		return point, err
-	}
-	if plan.Gap != "" { // recovery would end there, and prove nothing about later changes
-		return point, fmt.Errorf("the backup cannot be recovered to the end of the WAL archive: %s", plan.Gap)
 	}
 	c, err := j.NewCopy(ctx, plan)
 	if err != nil {
 		return point, err
 	}
-	here, err := c.FinalVolumes()
+	dirs, err := c.scratchDirs()
 	if err == nil {
-		err = c.Download(ctx, here.Spare(verifySuffix))
+		err = c.Download(ctx, dirs)
 	}
 	if err != nil {
 		return point, err
 	}
 	// pg_dumpall locks all tables of a database at once, and each table has a file.
-	const connections = 20
 	locks := (64 + c.countFiles()/connections) * conf.LockFactor(plan.Database.Major())
 	s, err := c.replayAndPromote(ctx, conf.Set("max_connections", strconv.Itoa(connections)),
 		conf.Set("max_locks_per_transaction", strconv.Itoa(locks)),
@@ -153,7 +194,7 @@ func (c *RestoredCopy) amcheck(ctx context.Context, s *scratchServer, database s
 	}
 	c.begin("is checking database "+database+" of backup "+c.Base.Label, 0)
 	return c.runCheck(ctx, s, s.tool("pg_amcheck"), "--maintenance-db="+conf.ConnString(conf.Set("dbname", database)),
-		"--database="+session.Identifier(database))
+		"--database="+session.Identifier(database), "--jobs="+strconv.Itoa(min(runtime.NumCPU(), connections-4)))
 }
 
 // runCheck runs a program that fails on damaged data. s is the server that it queries, or nil.

@@ -14,5 +14,7 @@ const (
 	OptionChecksums     = "data_checksums"
 	OptionCloneCommand  = "clone_command"
 	OptionCloneFrom     = "clone_from"
+	OptionCloneMaxRate  = "clone_max_rate"
+	OptionVerifyDir     = "verify_dir"
 	OptionUnit          = "unit"
 )

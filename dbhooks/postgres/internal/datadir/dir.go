@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -29,6 +30,8 @@ type Dir struct {
 	// Reserve returns the space that restores and unarchived WAL leave free on a file system.
 	Reserve func(size model.Bytes) model.Bytes
 	walEnd  walEndCache
+	// deltaSeen is when RemoveAbandonedDelta first found the current DeltaDirs.
+	deltaSeen time.Time
 
 	resolved  locked.Value[string] // cached by Path
 	preserved files.PreservedCache

@@ -6,7 +6,11 @@ import (
 	"slices"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/internal/files"
+	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/host/atomicfile"
@@ -118,10 +122,9 @@ func CheckFreeSpace(sizes map[string]model.Bytes) error {
 		}
 		sums[device] += size
 		if need := sums[device]; need > free {
-			return fmt.Errorf("a base backup needs %s on the file system of %s, but only %s "+
-				"is free; free disk space (`ferryman set-aside` lists preserved data directories, which "+
-				"are never deleted automatically)",
-				need.Human(), dir, free.Human())
+			return fmt.Errorf("%w: a base backup needs %s on the file system of %s, but only %s "+
+				"is free; free disk space (`ferryman set-aside` lists preserved data directories), or turn backups on, "+
+				"with which a clone can overwrite the old data", dbhooks.ErrNoRoom, need.Human(), dir, free.Human())
 		}
 	}
 	return nil
@@ -140,25 +143,82 @@ func FreeSpace(dir string) (device uint64, free model.Bytes, known bool) {
 		uint32(disk.Type) != zfs && uint32(disk.Type) != btrfs
 }
 
-// CloneSpace returns how large a clone could be beside the data, or nil if that is unknown. It
-// includes the file systems of former tablespaces, which a restore may bring back.
-func (d *Dir) CloneSpace(data string) *model.Bytes {
+// CopyRoom returns the room for a second copy, or nil if that is unknown. It includes the file
+// systems of former tablespaces, which a restore may bring back.
+func (d *Dir) CopyRoom(data string) *model.CopyRoom {
 	dirs := slices.DeleteFunc(d.UsedVolumes(), func(dir string) bool {
 		return !fsutil.Exists(dir) || files.Same(dir, filepath.Join(data, wal.DirName))
 	})
 	for _, v := range tablespaces(data) {
 		dirs = append(dirs, v.Dir)
 	}
-	var total model.Bytes
+	beside, known := d.RoomIn(append(dirs, data), true)
+	if !known {
+		return nil
+	}
+	room := &model.CopyRoom{Beside: max(0, beside)}
+	if dir := d.cfg.Extra[conf.OptionVerifyDir]; dir != "" && unix.Access(dir, unix.W_OK) == nil {
+		scratch, _ := d.RoomIn([]string{dir}, true) // if that is unknown, a verification finds out
+		room.Scratch = max(0, scratch)
+	}
+	return room
+}
+
+// RoomIn returns how large a copy could be on the file systems of dirs together, apart from its
+// WAL. With reserve, it leaves each of them the space that a running server needs.
+func (d *Dir) RoomIn(dirs []string, reserve bool) (room model.Bytes, known bool) {
 	seen := map[uint64]bool{}
-	for _, dir := range append(dirs, data) {
+	for _, dir := range dirs {
 		device, free, known := FreeSpace(dir)
 		if !known {
-			return nil
+			return 0, false
+		}
+		if _, size, err := hostfs.Space(dir); err == nil && reserve {
+			free = max(0, d.UsableSpace(model.Disk{Free: free, Size: model.Bytes(size)}))
 		}
 		if !seen[device] {
-			total, seen[device] = total+free, true
+			room, seen[device] = room+free, true
 		}
 	}
-	return new(max(0, total-MinCloneWAL))
+	return room - MinCloneWAL, true
+}
+
+// Fits reports whether a copy of the given size fits on the file systems of the volumes, and how
+// much room there is. It replaces the files in present. pgBackRest reports no size for each
+// tablespace, so their file systems count together.
+func (d *Dir) Fits(on, present Volumes, size model.Bytes, reserve bool) (room model.Bytes, fits bool) {
+	var dirs []string
+	for _, v := range on.withoutWAL() {
+		dirs = append(dirs, v.Dir)
+	}
+	free, known := d.RoomIn(dirs, reserve)
+	if known && size > free { // measuring takes time
+		free += present.withoutWAL().Size()
+	}
+	return max(0, free), !known || size <= free
+}
+
+// FitsEach reports whether each file system of the database in data has room for its part of a
+// copy of the given size, which replaces the files in present. Fits cannot tell that if a
+// tablespace is on a disk of its own.
+func (d *Dir) FitsEach(data string, present Volumes, size model.Bytes) bool {
+	live, _ := VolumesOf(data) // without a database, nothing is known
+	byDevice := func(vs Volumes) map[uint64]Volumes {
+		groups := map[uint64]Volumes{}
+		for _, v := range vs.withoutWAL() {
+			device, _, _ := FreeSpace(v.Dir)
+			groups[device] = append(groups[device], v)
+		}
+		return groups
+	}
+	if len(byDevice(live)) < 2 {
+		return true
+	}
+	copied := byDevice(present)
+	for device, part := range byDevice(live.Database()) {
+		if _, fits := d.Fits(part[:1], copied[device], min(size, part.Size()), true); !fits {
+			return false
+		}
+	}
+	return true
 }

@@ -101,6 +101,12 @@ func (st State) IsPlaceholder(data string) bool {
 	return err == nil && c.System == st.Blank
 }
 
+// HasNothingToPreserve reports whether data holds the placeholder, or only the host's own files.
+func (st State) HasNothingToPreserve(data string) bool {
+	here, err := VolumesOf(data)
+	return st.IsPlaceholder(data) || err == nil && here.CheckVacant() == nil
+}
+
 // CheckSystem fails if an operator has replaced the cluster's database with another. Only that
 // operator knows whether it is valuable, such as the result of pg_upgrade.
 func (st State) CheckSystem(c control.File, data string) error {

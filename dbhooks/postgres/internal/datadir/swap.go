@@ -31,6 +31,11 @@ func (d *Dir) Lock() (unlock func(), err error) {
 
 // Vacate stops the server and moves its database to spare directories. It leaves the state Torn.
 func (d *Dir) Vacate(ctx context.Context, st *State, data, suffix string) (Volumes, error) {
+	return d.VacateForRewind(ctx, st, data, suffix, st.Rewound)
+}
+
+// VacateForRewind is like Vacate, and sets State.Rewound together with State.Torn.
+func (d *Dir) VacateForRewind(ctx context.Context, st *State, data, suffix, source string) (Volumes, error) {
 	next := *st
 	next.Primary, next.From = false, "" // the role belonged to the data being removed
 	if err := d.ReplaceState(st, next); err != nil {
@@ -46,7 +51,7 @@ func (d *Dir) Vacate(ctx context.Context, st *State, data, suffix string) (Volum
 	if err != nil {
 		return nil, err
 	}
-	next.Torn, next.Spare = true, suffix
+	next.Torn, next.Spare, next.Rewound = true, suffix, source
 	if err := d.ReplaceState(st, next); err != nil {
 		return nil, err
 	}
@@ -93,16 +98,21 @@ func (d *Dir) ClearTorn(ctx context.Context, st *State, data string) error {
 	defer unlock()
 	suffix := st.Spare
 	// Preserve the remains: copy directories get deleted, and an operator may have put data here.
-	if !strings.HasPrefix(suffix, AsidePrefix) {
+	if !strings.HasPrefix(suffix, AsidePrefix) && suffix != DeltaSuffix {
 		suffix = NewSuffix(AsidePrefix)
 	}
 	here, err := d.Vacate(ctx, st, data, suffix)
-	if err == nil && st.Rewound != "" {
+	if err == nil && st.Rewound != "" && suffix != DeltaSuffix {
 		err = MarkHalfRewound(here.Spare(suffix).Data())
 	}
 	if err != nil {
 		return err
 	}
+	return d.forgetTorn(st)
+}
+
+// forgetTorn records that the data directory has no database.
+func (d *Dir) forgetTorn(st *State) error {
 	next := *st
 	next.Torn, next.Spare, next.Rewound, next.System = false, "", "", ""
 	return d.ReplaceState(st, next)
@@ -111,7 +121,9 @@ func (d *Dir) ClearTorn(ctx context.Context, st *State, data string) error {
 // MarkHalfRewound renames pg_control, so that nobody can start partly rewound data.
 func MarkHalfRewound(data string) error {
 	control := filepath.Join(data, "global", "pg_control")
-	return fsutil.Ignore(atomicfile.Rename(control, control+".half-rewound"), fs.ErrNotExist)
+	err := fsutil.Ignore(atomicfile.Rename(control, control+".half-rewound"), fs.ErrNotExist)
+	_ = MarkExpendable(data) // the disk may be full; the data then stay until an operator removes them
+	return err
 }
 
 // OwnerSuffix is appended to the name of the host's own pg_hba.conf while database.access replaces

@@ -99,6 +99,23 @@ func (vs Volumes) WithoutTablespaces() Volumes {
 	return slices.DeleteFunc(slices.Clone(vs), func(v Volume) bool { return v.OID() != "" })
 }
 
+func (vs Volumes) withoutWAL() Volumes {
+	return slices.DeleteFunc(slices.Clone(vs), func(v Volume) bool { return v.Link == wal.DirName })
+}
+
+// Database returns the entries of the volumes that belong to the database, for measuring its size.
+func (vs Volumes) Database() (entries Volumes) {
+	major, _ := os.ReadFile(filepath.Join(vs.Data(), "PG_VERSION"))
+	for _, v := range vs {
+		for _, name := range fsutil.Entries(v.Dir) {
+			if vs.holds(v, name, strings.TrimSpace(string(major))) {
+				entries = append(entries, Volume{v.Link, filepath.Join(v.Dir, name)})
+			}
+		}
+	}
+	return entries
+}
+
 // Spare returns a second directory for each volume, on the same file system. The one for the data
 // directory is its sibling if possible.
 func (vs Volumes) Spare(suffix string) Volumes {

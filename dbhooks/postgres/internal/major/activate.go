@@ -201,6 +201,9 @@ func (j *job) reset(ctx context.Context) error {
 	}
 	runs := strconv.Itoa(goal.Major())
 	program, err := binaries.InRelease(j.Args.Home, runs)
+	if err == nil && j.record.Stage == datadir.UpgradeReserve { // it has only copies of the primary's rows
+		err = datadir.MarkExpendable(j.path)
+	}
 	if err == nil {
 		err = j.settleFiles(ctx)
 	}

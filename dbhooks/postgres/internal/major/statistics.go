@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -57,27 +58,10 @@ func analyzeInParallel(ctx context.Context, s *private.Server, database string) 
 	if err := s.Query(ctx, database, tablesQuery+filledTables, &tables); err != nil {
 		return err
 	}
-	shares := make([][]string, min(len(tables), runtime.NumCPU(), coarseSessions))
-	for i, table := range tables {
-		shares[i%len(shares)] = append(shares[i%len(shares)], table)
-	}
-	failed := make([]error, len(shares))
-	var sessions sync.WaitGroup
-	for i, share := range shares {
-		sessions.Go(func() {
-			c, err := s.Connect(ctx, database)
-			if err == nil {
-				defer c.Close()
-				err = c.Query(ctx, "set default_statistics_target = 1; set synchronous_commit = off", nil)
-			}
-			if err == nil {
-				_, err = analyzeTables(ctx, c, share)
-			}
-			failed[i] = err
-		})
-	}
-	sessions.Wait()
-	return cmp.Or(failed...)
+	_, err := analyzeTables(ctx, tables, min(runtime.NumCPU(), coarseSessions), func() (*session.Client, error) {
+		return s.Connect(ctx, database)
+	}, "set default_statistics_target = 1; set synchronous_commit = off")
+	return err
 }
 
 // analyze gathers the statistics of all tables while the server is in service.
@@ -88,18 +72,15 @@ func (m *Manager) analyze(ctx context.Context) error {
 	}
 	var failed []string
 	for _, name := range databases {
-		c, err := m.dialer.DialDatabase(ctx, m.dialer.LocalAddress(), name)
-		if session.HasCode(err, session.NoSuchDatabase) {
-			continue
-		} else if err != nil {
-			return err
-		}
 		var tables, refused []string
-		// A synchronous replica may be missing, and statistics can be gathered again.
-		if err = c.Query(ctx, "set synchronous_commit = local; "+tablesQuery+allTables, &tables); err == nil {
-			refused, err = analyzeTables(ctx, c, tables)
+		err := m.query(ctx, name, tablesQuery+allTables, &tables)
+		if err == nil {
+			// A synchronous replica may be missing, and statistics can be gathered again.
+			refused, err = analyzeTables(ctx, tables, min(runtime.NumCPU(), servingSessions), func() (*session.Client, error) {
+				return m.dialer.DialDatabase(ctx, m.dialer.LocalAddress(), name)
+			}, "set synchronous_commit = local")
 		}
-		if c.Close(); err != nil {
+		if err != nil && !session.HasCode(err, session.NoSuchDatabase) {
 			return fmt.Errorf("database %s: %w", name, err)
 		}
 		failed = append(failed, refused...)
@@ -111,10 +92,43 @@ func (m *Manager) analyze(ctx context.Context) error {
 	return nil
 }
 
-// analyzeTables returns the tables that the server refuses to analyze, as when an index expression
-// fails.
-func analyzeTables(ctx context.Context, c *session.Client, tables []string) (refused []string, err error) {
+// servingSessions limits the connections that ANALYZE takes away from clients.
+const servingSessions = 16
+
+// analyzeTables analyzes tables in several sessions, each of which begins with the given settings.
+// It returns the tables that the server refuses to analyze, as when an index expression fails.
+func analyzeTables(
+	ctx context.Context, tables []string, sessions int, connect func() (*session.Client, error), settings string,
+) ([]string, error) {
+	queue := make(chan string, len(tables))
 	for _, table := range tables {
+		queue <- table
+	}
+	close(queue)
+	sessions = min(sessions, len(tables))
+	refused, failed := make([][]string, sessions), make([]error, sessions)
+	var workers sync.WaitGroup
+	for i := range sessions {
+		workers.Go(func() {
+			c, err := connect()
+			if err != nil && i > 0 { // the server may have no more connections, and one will do
+				return
+			} else if err == nil {
+				defer c.Close()
+				err = c.Query(ctx, settings, nil)
+			}
+			if err == nil {
+				refused[i], err = analyzeQueue(ctx, c, queue)
+			}
+			failed[i] = err
+		})
+	}
+	workers.Wait()
+	return slices.Sorted(slices.Values(slices.Concat(refused...))), cmp.Or(failed...)
+}
+
+func analyzeQueue(ctx context.Context, c *session.Client, tables <-chan string) (refused []string, err error) {
+	for table := range tables {
 		err := c.Query(ctx, "analyze "+table, nil)
 		switch cause := session.ServerError(err); {
 		case err == nil, session.HasCode(err, undefinedTable):

@@ -43,12 +43,17 @@ type Tool struct {
 	Tuning Tuning
 	// Reserve, if set, overrides the result of the function Reserve in the scripts.
 	Reserve func(size model.Bytes) model.Bytes
+	// AllCores lets a restore use the whole host, on which no database is serving.
+	AllCores bool
 	// Started, if set, receives the ID of each process that copies a database.
 	Started func(pid int)
 }
 
 // Server is the local database.
-type Server struct{ Data, Port, User string }
+type Server struct {
+	Data, Port, User string
+	Major            int // zero if it is unknown
+}
 
 // program returns the path of pgBackRest. If it is not installed yet, that is the path that the
 // packages use.

@@ -45,6 +45,9 @@ func (c *call) fetch(target string) error {
 	}
 	// Only the server's own requests for segments use the spool.
 	spooled := target == "pg_wal/RECOVERYXLOG" && l.server > 0 && os.Getenv(otherData) == ""
+	if data := os.Getenv(otherData); data != "" && !fsutil.HasAny(data, "postmaster.pid") {
+		_ = os.Remove(filepath.Join(l.dir, unreachableName)) // a clone or a rewind has no stream to turn to
+	}
 	if spooled && l.takePrefetched(target) {
 		l.prefetch(1)
 		return nil

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -62,7 +63,7 @@ func (t *Tool) run(ctx context.Context, out io.Writer, name string, args ...stri
 	if err := cmd.Start(); err != nil {
 		return errors.Join(context.Cause(ctx), notInstalled(err))
 	}
-	if t.Started != nil && (name == "backup" || name == "restore" || name == "expire") {
+	if t.Started != nil && slices.Contains([]string{"backup", "restore", "expire", "verify"}, name) {
 		t.Started(cmd.Process.Pid)
 	}
 	return describeExit(ctx, name, cmd.Wait(), &messages)
@@ -223,6 +224,12 @@ func (t *Tool) backup(ctx context.Context, full bool, args ...string) (label str
 	if full {
 		kind = "--type=full"
 	}
+	minor, err := minorVersion(ctx)
+	if err != nil {
+		return "", err
+	} else if t.usesBlocksByDefault(minor) {
+		args = append(args, "--repo1-block")
+	}
 	zone, err := t.labelZone(ctx)
 	if err != nil {
 		return "", err
@@ -240,13 +247,24 @@ func (t *Tool) backup(ctx context.Context, full bool, args ...string) (label str
 	return m[1], nil
 }
 
+// usesBlocksByDefault reports whether backups store only the changed parts of files, although the
+// user has not asked for that. Every host of PostgreSQL 16 has a pgBackRest that can read them, but
+// restores of such backups had faults before 2.51.
+func (t *Tool) usesBlocksByDefault(minor int) bool {
+	return t.Server.Major >= 16 && minor >= 51 && !t.Tuning.sets("backup", "repo1-block")
+}
+
 // failsOnBadPagesSince is the first version 2.x with the option checksum-page-error.
 const failsOnBadPagesSince = 60
 
-// Restore copies a backup into the empty directory Server.Data, and each tablespace into the
-// directory given for its OID. The caller must replace the recovery settings that it writes.
-func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string]string) error {
+// Restore copies a backup into the directory Server.Data, and each tablespace into the directory
+// given for its OID. With delta, it keeps the files that are correct, and removes all others. The
+// caller must replace the recovery settings that it writes.
+func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string]string, delta bool) error {
 	args := []string{"--set=" + label, "--type=standby", "--target-timeline=current"}
+	if delta {
+		args = append(args, "--delta")
+	}
 	// By default, one page that was bad on the server fails the restore of all others. A
 	// verification still reports that page.
 	minor, err := minorVersion(ctx)
@@ -254,6 +272,9 @@ func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string
 		return err
 	} else if minor >= failsOnBadPagesSince {
 		args = append(args, "--no-checksum-page-error")
+	}
+	if t.AllCores && !t.Tuning.sets("restore", "process-max") {
+		args = append(args, "--process-max="+strconv.Itoa(min(max(runtime.NumCPU(), processes()), mostProcesses)))
 	}
 	for oid, dir := range tablespaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)
@@ -267,6 +288,55 @@ func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string
 		}
 	}
 	return err
+}
+
+// verifiesOneSetSince is the first version 2.x whose verify command has the option set.
+const verifiesOneSetSince = 55
+
+// Verify compares the stored files of a backup, and the archived WAL, with their checksums.
+func (t *Tool) Verify(ctx context.Context, label string) error {
+	minor, err := minorVersion(ctx)
+	if err != nil {
+		return err
+	}
+	args := []string{"--output=text", "--verbose"}
+	if minor >= verifiesOneSetSince {
+		args = append(args, "--set="+label)
+	}
+	var out bytes.Buffer
+	if err := t.run(ctx, &out, "verify", args...); err != nil {
+		return err
+	}
+	return parseVerification(out.String(), label)
+}
+
+// ErrBadWAL means that Verify has found a fault somewhere in the archive, but none in the backup.
+var ErrBadWAL = errors.New("pgbackrest verify found WAL that is damaged or cannot be read")
+
+var (
+	verifiedWAL = regexp.MustCompile(`archiveId: \S+, total WAL checked: (\d+), total valid WAL: (\d+)`)
+	// badFiles matches the counts of faults that lie with the files, rather than with reading them.
+	badFiles = regexp.MustCompile(`(missing|checksum invalid|size invalid): [1-9]`)
+)
+
+// parseVerification reads the report of the verify command, which exits with status 0 even if it
+// finds damage. It ignores the other backups.
+func parseVerification(report, label string) error {
+	own := regexp.MustCompile(`backup: ` + regexp.QuoteMeta(label) + `, status: ([^,]+),.*(\n +missing: .*)?`).FindStringSubmatch(report)
+	switch {
+	case own == nil:
+		return fmt.Errorf("pgbackrest verify did not check backup %s: %s", label, Summarize(report))
+	case own[1] != "valid" && badFiles.MatchString(own[0]):
+		return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, Summarize(own[0]))
+	case own[1] != "valid":
+		return fmt.Errorf("pgbackrest verify could not read all files: %s", Summarize(own[0]))
+	}
+	// The last archive is that of the current database.
+	if all := verifiedWAL.FindAllStringSubmatch(report, -1); len(all) > 0 && all[len(all)-1][1] != all[len(all)-1][2] {
+		return fmt.Errorf("%w (%s), so the times after it may not be restorable; this failure ends when that WAL has expired",
+			ErrBadWAL, all[len(all)-1][0])
+	}
+	return nil
 }
 
 // KeepAll is a number of full backups with which Expire removes no WAL.

@@ -62,6 +62,9 @@ func (t Tuning) options(command string) (all []option) {
 	return all
 }
 
+// sets reports whether the user has set an option for a command.
+func (t Tuning) sets(command, name string) bool { return t[name] != "" || t[command+"."+name] != "" }
+
 // prefetchLimit returns how much WAL the fetch script reads ahead.
 func (t Tuning) prefetchLimit() (limit model.Bytes) {
 	if limit.UnmarshalText([]byte(cmp.Or(t["archive-get."+prefetchOption], t[prefetchOption]))) != nil {
@@ -80,11 +83,13 @@ func (t Tuning) CheckRules() error {
 	return nil
 }
 
+const mostProcesses = 64
+
 var plainValue = regexp.MustCompile(`^[-\w]+$`)
 
 // checkOption also refuses values that pgBackRest accepts, but with which archiving would fail.
 func checkOption(key, value string) error {
-	const mostProcesses, shortestTimeout, longestQueue = 64, 5, 16 << 30
+	const shortestTimeout, longestQueue = 5, 16 << 30
 	command, name := splitKey(key)
 	number, notNumber := strconv.Atoi(value)
 	var size model.Bytes

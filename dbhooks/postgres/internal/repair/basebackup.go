@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -73,9 +74,21 @@ func checkSourceTablespaces(ctx context.Context, c *session.Client) error {
 	return err
 }
 
+// ParseMaxRate returns the limit that the option clone_max_rate sets, or zero for none.
+func ParseMaxRate(text string) (rate model.Bytes, _ error) {
+	const least, usual, most = 32 << 10, "256MiB", 1 << 30 // the bounds are pg_basebackup's
+	if text == "unlimited" {
+		return 0, nil
+	}
+	if rate.UnmarshalText([]byte(cmp.Or(text, usual))) != nil || rate < least || rate > most {
+		return 0, fmt.Errorf("%q: expected a size from 32KiB to 1GiB, or unlimited", text)
+	}
+	return rate, nil
+}
+
 // BaseBackup copies an instance, with the WAL that the copy needs. If slot is empty, the WAL is
-// streamed through a temporary slot.
-func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.Volumes) error {
+// streamed through a temporary slot. With throttle, it reads no faster than clone_max_rate.
+func (m *Manager) BaseBackup(ctx context.Context, from, slot string, throttle bool, to datadir.Volumes) error {
 	host, port, err := net.SplitHostPort(from)
 	if err != nil {
 		return err
@@ -104,6 +117,9 @@ func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.
 		"--no-manifest"}
 	if slot != "" {
 		args = append(args, "--slot="+slot)
+	}
+	if rate, _ := ParseMaxRate(m.cfg.Extra[conf.OptionCloneMaxRate]); throttle && rate > 0 { // the configuration was validated
+		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}
 	escape := strings.NewReplacer("=", `\=`).Replace
 	for _, v := range to[1:] {

@@ -24,12 +24,11 @@ import (
 )
 
 // clone copies the source's data into spare directories, stops the server, preserves the old data
-// and installs the copy. own is zero if the local data are missing or damaged. Data that can
-// replicate from the source are kept unless args.Force is set.
+// and installs the copy; args.Copy allows cheaper ways. own is zero if the local data are missing
+// or damaged. Data that can replicate from the source are kept unless args.Force is set.
 func (m *Manager) clone(
 	ctx context.Context, st datadir.State, own wal.Position, args model.Args,
-) (model.Result, error) {
-	var result model.Result
+) (result model.Result, err error) {
 	data, err := m.data.Path()
 	if err != nil {
 		return result, err
@@ -58,25 +57,24 @@ func (m *Manager) clone(
 		return result, err
 	}
 	defer m.data.RemoveTemporary(data) // the next clone reports any failure
-	c := &Clone{Manager: m, State: st, Primary: source}
+	c := &Clone{Manager: m, State: st, Primary: source, Args: args.Copy}
 	if err := source.Query(ctx, RequirementsQuery, &c.Needs); err != nil {
 		return result, err
 	}
-	related := cmp.Or(own.System, st.System) == source.Lineage.System
-	if c.Volumes, err = m.PlaceCopy(ctx, c.Needs, data, related); err != nil {
+	c.related = cmp.Or(own.System, st.System) == source.Lineage.System
+	if usable && c.related && args.Copy != nil && args.Copy.AfterRestore {
+		if rewound, err := c.RewindAfterRestore(ctx, data); rewound || err != nil {
+			return result, err
+		}
+	}
+	if c.Volumes, err = m.PlaceCopy(ctx, c.Needs, data, c.related); err != nil && (!errors.Is(err, dbhooks.ErrNoRoom) || !c.mayMakeRoom(data)) {
 		return result, err
 	}
 	// The slot retains the WAL that is written after the copy.
 	if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
 		return result, err
 	}
-	// A standby that kept streaming would acknowledge commits that the copy lacks, and an unrelated
-	// database would answer the cluster's clients.
-	if args.Force || usable && own.System != source.Lineage.System {
-		if err := c.stopServer(ctx); err != nil {
-			return result, err
-		}
-	}
+	c.mustStop = args.Force || usable && own.System != source.Lineage.System
 	if err := c.copy(ctx, own); err != nil {
 		c.dropCloneSlot(ctx)
 		return result, err
@@ -92,6 +90,11 @@ func (m *Manager) clone(
 	defer primary.Close()
 	if err := primary.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
 		return result, err
+	}
+	if c.Suffix == datadir.DeltaSuffix {
+		if err := c.updateFrom(ctx, primary); err != nil {
+			return result, err
+		}
 	}
 	if result.SetAside, err = c.Swap(ctx); err != nil {
 		return result, err
@@ -124,21 +127,31 @@ func (c *Clone) recordCompletion(ctx context.Context, primary *session.Source, e
 // Clone is the state of a clone in progress.
 type Clone struct {
 	*Manager
-	State    datadir.State
-	Primary  *session.Source
-	Needs    Requirements
-	Volumes  datadir.Volumes // final location of the copy
-	Suffix   string          // suffix of the spare directories that receive the copy
-	restored bool            // the copy was restored by clone_command
+	State   datadir.State
+	Primary *session.Source
+	Needs   Requirements
+	Volumes datadir.Volumes // final location of the copy
+	Suffix  string          // suffix of the spare directories that receive the copy
+	// Args is nil if the clone may neither read the repository nor overwrite the old data.
+	Args     *model.CopyArgs
+	mustStop bool // the old server must not run during the copy
+	related  bool // the old data are of the primary's database
+	restored bool // the copy was restored from a backup
 	failures []string
 }
 
 // cloneLog records the source of the last clone, and why other sources failed.
 const cloneLog = "ferryman-clone.log"
 
-// copy first tries the sources that put no load on the primary: the archive, then a standby. If the
+// copy first tries the sources that put no load on the primary: a backup, then a standby. If the
 // previous copy from such a source hung or never caught up, it copies the primary instead.
-func (c *Clone) copy(ctx context.Context, own wal.Position) error {
+func (c *Clone) copy(ctx context.Context, own wal.Position) (err error) {
+	if c.restored, err = c.copyBackup(ctx, own); c.restored || err != nil {
+		return err
+	}
+	if err := c.stopBeforeCopy(ctx); err != nil {
+		return err
+	}
 	var donor string
 	full, err := wouldCrash(ctx, c.Primary)
 	if err == nil && (full || !c.prefersPrimary(c.Needs.size())) {
@@ -150,8 +163,8 @@ func (c *Clone) copy(ctx context.Context, own wal.Position) error {
 	archive := c.cfg.Extra[conf.OptionCloneCommand] != ""
 	if c.lastCopyFailed(own) && !full {
 		archive, donor = false, ""
-		c.failures = []string{"the previous copy of the database on this node, cloned from a backup or " +
-			"a standby, never caught up with the primary"}
+		c.failures = append(c.failures, "the previous copy of the database on this node, cloned from a backup or "+
+			"a standby, never caught up with the primary")
 	}
 	next := c.State
 	if next.Spared = 0; archive || donor != "" {
@@ -166,7 +179,12 @@ func (c *Clone) copy(ctx context.Context, own wal.Position) error {
 	}
 	from := func(addr string) error {
 		return c.Attempt(addr, func(to datadir.Volumes) error {
-			return c.BaseBackup(ctx, addr, c.createCloneSlot(ctx, addr), to)
+			if addr == c.Primary.Addr {
+				return c.BaseBackup(ctx, addr, c.createCloneSlot(ctx, true), true, to)
+			}
+			c.createCloneSlot(ctx, false)
+			defer c.advanceCloneSlot(ctx, to)()
+			return c.BaseBackup(ctx, addr, "", false, to)
 		})
 	}
 	if donor != "" && from(donor) == nil {
@@ -191,12 +209,21 @@ func (c *Clone) lastCopyFailed(own wal.Position) bool {
 	return c.State.Spared > 0 && (own.System != c.Primary.Lineage.System || uint64(own.LSN) < c.State.Spared)
 }
 
+// stopBeforeCopy is called once a copy is known to be possible. A standby that kept streaming would
+// acknowledge commits that the copy lacks, and an unrelated database would answer the clients.
+func (c *Clone) stopBeforeCopy(ctx context.Context) error {
+	if !c.mustStop {
+		return nil
+	}
+	return c.stopServer(ctx, c.Volumes.Data())
+}
+
 // stopServer stops the local server, unless its role has changed since the clone began.
-func (c *Clone) stopServer(ctx context.Context) error {
+func (c *Clone) stopServer(ctx context.Context, data string) error {
 	if err := dbhooks.CheckMarker(c.cfg.Dir, c.State); err != nil {
 		return err
 	}
-	return postmaster.StopOrKill(ctx, c.Volumes.Data())
+	return postmaster.StopOrKill(ctx, data)
 }
 
 // describeFailures returns the failures so far as a parenthesized suffix for a message, or "".
@@ -217,21 +244,30 @@ func (c *Clone) Attempt(origin string, fill func(datadir.Volumes) error) error {
 		err = errors.Join(err, os.MkdirAll(v.Dir, 0o700))
 	}
 	what := "is receiving a base backup from " + origin + c.describeFailures()
-	entry := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
-	err = errors.Join(err, fsutil.Generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(entry)))
+	err = errors.Join(err, c.log(what))
 	defer c.condition.Track(what, func() (_, _ model.Bytes) { return to.Size(), c.Needs.size() })()
 	if err == nil {
 		err = fill(to)
 	}
 	if err == nil {
-		err = errors.Join(fsutil.RemoveFiles(to.Data(), control.StrayFiles...), control.ForbidWrites(to.Data()))
+		err = c.Seal()
 	}
-	if err == nil {
-		to.InheritGroup(c.Volumes.Data())
-	} else {
+	if err != nil {
 		c.failures = append(c.failures, origin+" failed: "+strings.Join(strings.Fields(err.Error()), " "))
 	}
 	return err
+}
+
+// Seal makes a finished copy start only as a standby, with the group of the old data.
+func (c *Clone) Seal() error {
+	to := c.Volumes.Spare(c.Suffix)
+	defer to.InheritGroup(c.Volumes.Data())
+	return errors.Join(fsutil.RemoveFiles(to.Data(), control.StrayFiles...), fsutil.RemoveFiles(to.Data(), datadir.ExpendableName),
+		control.ForbidWrites(to.Data()))
+}
+
+func (c *Clone) log(what string) error {
+	return fsutil.Generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(time.Now().UTC().Format(time.RFC3339)+" "+what+"\n"))
 }
 
 // Swap replaces the old data with the copy. It returns the directory in which they are preserved,
@@ -246,7 +282,7 @@ func (c *Clone) Swap(ctx context.Context) (aside string, err error) {
 		return "", err
 	}
 	data := c.Volumes.Data()
-	suffix, blank := datadir.NewSuffix(datadir.AsidePrefix), c.State.IsPlaceholder(data)
+	suffix, blank := datadir.NewSuffix(datadir.AsidePrefix), c.State.HasNothingToPreserve(data)
 	if blank {
 		suffix = datadir.NewSuffix(datadir.CopyPrefix)
 	}
@@ -272,6 +308,7 @@ func (c *Clone) Swap(ctx context.Context) (aside string, err error) {
 	if err := c.data.Install(&c.State, c.Volumes, c.Suffix); err != nil {
 		return aside, err
 	}
+	_ = c.data.RemoveDelta(ctx, data, nil) // what is left is empty, or the source host's own files
 	next := c.State
 	next.Initialised, next.Blank, next.Stock, next.System = false, "", false, c.Primary.Lineage.System
 	next.Torn, next.Spare, next.Rewound = false, "", ""

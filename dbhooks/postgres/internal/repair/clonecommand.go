@@ -41,22 +41,34 @@ func (m *Manager) restore(ctx context.Context, primary *session.Source, data str
 		}
 		return err
 	}
-	begins, segment, err := control.BackupStart(to.Data(), primary.Lineage.Names)
-	if err != nil {
+	if _, _, err := control.BackupStart(to.Data(), primary.Lineage.Names); err != nil {
 		return fmt.Errorf("clone_command did not restore a backup into $PGDATA: %w", err)
 	}
-	if !primary.Lineage.Contains(begins.History(), begins.LSN) {
-		return fmt.Errorf("the restored backup starts at %s, which is not in the timeline history of primary %s",
-			begins, primary.Addr)
-	}
-	if err := errors.Join(Relink(to), m.fetchFirst(ctx, to.Data(), segment)); err != nil {
+	if err := Relink(to); err != nil {
 		return err
 	}
-	err = errors.Join(forgetRecovery(to.Data(), data), primary.Lineage.Names.Save(to.Data()))
-	if err == nil { // not every backup tool calls fsync
-		_, err = m.programs.Run(ctx, "initdb", "--sync-only", "--pgdata="+to.Data())
+	if err := m.acceptRestored(ctx, primary, data, to); err != nil {
+		return err
 	}
+	_, err := m.programs.Run(ctx, "initdb", "--sync-only", "--pgdata="+to.Data()) // not every backup tool calls fsync
 	return err
+}
+
+// acceptRestored returns an error that wraps ErrNoBackup unless the backup in to can replicate from
+// the primary.
+func (m *Manager) acceptRestored(ctx context.Context, primary *session.Source, data string, to datadir.Volumes) error {
+	begins, segment, err := control.BackupStart(to.Data(), primary.Lineage.Names)
+	if err == nil && !primary.Lineage.Contains(begins.History(), begins.LSN) {
+		err = fmt.Errorf("the restored backup starts at %s, which is not in the timeline history of primary %s",
+			begins, primary.Addr)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNoBackup, err)
+	}
+	if err := m.fetchFirst(ctx, to.Data(), segment); err != nil {
+		return err
+	}
+	return errors.Join(forgetRecovery(to.Data(), data), primary.Lineage.Names.Save(to.Data()))
 }
 
 // Relink checks that a restored data directory links to the given volumes and no others, and moves

@@ -4,8 +4,12 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"sync"
+	"time"
 
+	"ferryman/dbhooks/internal/files"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -75,15 +79,15 @@ func (m *Manager) Warnings() []string {
 
 func (m *Manager) cloneSlot() string { return replslot.Name(m.cfg.Address) + replslot.CloneSuffix }
 
-// createCloneSlot prepares the primary for a base backup of donor. It returns the slot that
-// pg_basebackup should stream through, if any. A clone is still worth trying without a slot.
-func (c *Clone) createCloneSlot(ctx context.Context, donor string) string {
+// createCloneSlot has the primary retain the WAL that a copy will need. With direct, it returns the
+// slot for pg_basebackup to stream through, which then reserves the WAL and advances the slot. A
+// copy is still worth trying without a slot.
+func (c *Clone) createCloneSlot(ctx context.Context, direct bool) string {
 	primary, err := c.dialer.Dial(ctx, c.Primary.Addr) // an earlier attempt may have taken hours
 	if err != nil {
 		return ""
 	}
 	defer primary.Close()
-	direct := donor == primary.Addr // then pg_basebackup reserves the WAL and advances the slot
 	if _, err = primary.DropSlot(ctx, c.cloneSlot()); err == nil {
 		err = primary.Query(ctx, fmt.Sprintf("select pg_create_physical_replication_slot(%s, %t)",
 			session.Literal(c.cloneSlot()), !direct), nil)
@@ -93,6 +97,38 @@ func (c *Clone) createCloneSlot(ctx context.Context, donor string) string {
 	}
 	return c.cloneSlot()
 }
+
+// advanceCloneSlot lets the primary remove the WAL that a base backup of a standby has received,
+// until stop is called. The newest segment in the copy may be incomplete.
+func (c *Clone) advanceCloneSlot(ctx context.Context, to datadir.Volumes) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var advancing sync.WaitGroup
+	advancing.Go(func() {
+		for ticks := time.Tick(advanceEvery); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticks:
+			}
+			segments := wal.Segments(to.Data())
+			if len(segments) < 2 {
+				continue
+			}
+			name := segments[len(segments)-2]
+			_, received := wal.ParseSegment(name, uint64(max(1<<20, files.SizeOf(filepath.Join(to.Data(), wal.DirName, name)))))
+			if primary, err := c.dialer.Dial(ctx, c.Primary.Addr); err == nil {
+				_ = primary.AdvanceSlot(ctx, c.cloneSlot(), received) // the next round tries again
+				primary.Close()
+			}
+		}
+	})
+	return func() {
+		cancel()
+		advancing.Wait()
+	}
+}
+
+const advanceEvery = 10 * time.Second
 
 // dropCloneSlot cleans up after a failed clone. If that fails too, the primary expires the slot.
 func (c *Clone) dropCloneSlot(ctx context.Context) {

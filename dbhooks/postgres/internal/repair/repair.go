@@ -28,6 +28,9 @@ type Manager struct {
 	settings  *serverconf.Manager
 	archive   *archiving.Manager
 	server    *server.Controller
+
+	// Repository must be set before the first operation.
+	Repository Repository
 }
 
 func New(

@@ -42,7 +42,7 @@ func (n Requirements) size() (all model.Bytes) {
 }
 
 // PlaceCopy returns the volumes for a copy. It fails if this host lacks something that the copy
-// needs, rather than after hours of copying.
+// needs, rather than after hours of copying. If that is only room, it also returns the volumes.
 func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, related bool) (datadir.Volumes, error) {
 	if major := m.data.Major(); major != "" && major != n.Major {
 		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses version %s; install "+
@@ -51,7 +51,7 @@ func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, re
 	if err := m.programs.CheckLocales(ctx, n.Locales...); err != nil {
 		return nil, err
 	}
-	old, err := datadir.VolumesOf(data)
+	old, givenUp, err := m.data.KnownVolumes(data)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, re
 		}
 		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID), Dir: data}
 		if filepath.IsAbs(t.Location) {
-			if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related {
+			if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related && !givenUp {
 				v.Dir = m.data.TablespaceDir(t.Location, n.Major, old)
 			}
 			here = append(here, v)

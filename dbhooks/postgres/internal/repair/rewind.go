@@ -36,12 +36,13 @@ func (m *Manager) rewind(
 		return model.Result{Blockers: []string{err.Error()}}, err
 	}
 	defer source.Close()
-	result, err := m.rewindFrom(ctx, st, own, source)
+	result, err := m.rewindFrom(ctx, st, own, source, true)
 	return source.Blame(ctx, result, err)
 }
 
+// rewindFrom preserves the diverged WAL unless the caller knows that it exists elsewhere.
 func (m *Manager) rewindFrom(
-	ctx context.Context, st datadir.State, own wal.Lineage, source *session.Source,
+	ctx context.Context, st datadir.State, own wal.Lineage, source *session.Source, preserve bool,
 ) (model.Result, error) {
 	data, err := m.data.Path()
 	if err != nil {
@@ -81,49 +82,77 @@ func (m *Manager) rewindFrom(
 	if err := postmaster.StopOrKill(ctx, data); err != nil {
 		return model.Result{}, err
 	}
-	// The slot retains the WAL that the source writes from now on.
-	if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
-		return model.Result{}, err
-	}
-	kept := here.Spare(datadir.NewSuffix(datadir.CopyPrefix)).Data()
-	defer m.data.RemoveTemporary(data) // the next clone reports any failure
-	end, err := m.data.EndOfWAL()
-	if err == nil {
-		err = copyWAL(data, kept, from, max(end.LSN, own.LSN))
-	}
-	if err != nil {
-		return model.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
-	}
-	if err := checkSpaceForWAL(ctx, source, data); err != nil {
-		return model.Result{}, err
-	}
-	aside := here.Spare(datadir.NewSuffix(datadir.AsidePrefix)).Data()
-	if err := atomicfile.Rename(kept, aside); err != nil {
-		return model.Result{}, err
-	}
-	if err := m.rewindTo(ctx, &st, source, data); err != nil {
-		if !st.Torn && st.Rewound == "" { // nothing was rewound
-			return model.Result{}, errors.Join(err, os.RemoveAll(aside))
+	// The slot retains the WAL that the source writes from now on. A standby cluster uses the archive.
+	usesSlots := !st.FollowsRemote()
+	if usesSlots {
+		if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
+			return model.Result{}, err
 		}
-		return model.Result{SetAside: aside}, err
 	}
-	m.condition.SetDiverged("")
-	return model.Result{SetAside: aside}, nil
+	aside := ""
+	if preserve {
+		if aside, err = m.preserveWAL(here, from, own.LSN); err != nil {
+			return model.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
+		}
+	}
+	if err = checkSpaceForWAL(ctx, source, data, from, own.LSN); err == nil {
+		// Under load, the source writes more than a member's slot retains before this server streams.
+		c := &Clone{Manager: m, Primary: source}
+		if usesSlots {
+			c.createCloneSlot(ctx, false)
+		}
+		if err = m.rewindTo(ctx, &st, source, data); err != nil && usesSlots {
+			c.dropCloneSlot(ctx)
+		}
+	}
+	switch {
+	case err == nil:
+		m.condition.SetDiverged("")
+	case !st.Torn && st.Rewound == "": // nothing was rewound
+		return model.Result{}, errors.Join(err, os.RemoveAll(aside))
+	}
+	return model.Result{SetAside: aside}, err
 }
 
-// checkSpaceForWAL fails if the source's pg_wal does not fit beside the local one. pg_rewind copies
-// every file of it before it removes any, and a rewind that fails leaves unusable data.
-func checkSpaceForWAL(ctx context.Context, source *session.Source, data string) error {
+// preserveWAL copies the WAL from an LSN to its end, and returns the directory of the copy.
+func (m *Manager) preserveWAL(here datadir.Volumes, from, known wal.LSN) (string, error) {
+	kept := here.Spare(datadir.NewSuffix(datadir.CopyPrefix)).Data()
+	defer m.data.RemoveTemporary(here.Data()) // the next clone reports any failure
+	end, err := m.data.EndOfWAL()
+	if err == nil {
+		err = copyWAL(here.Data(), kept, from, max(end.LSN, known))
+	}
+	if err != nil {
+		return "", err
+	}
+	aside := here.Spare(datadir.NewSuffix(datadir.AsidePrefix)).Data()
+	return aside, atomicfile.Rename(kept, aside)
+}
+
+// walToCopy returns the size of the files in the source's pg_wal that the local one lacks.
+func walToCopy(ctx context.Context, source *session.Source, data string) (need model.Bytes, _ error) {
 	var sizes map[string]int64
 	if err := source.Query(ctx, "select json_object_agg(name, size) from pg_ls_waldir()", &sizes); err != nil {
-		return err
+		return 0, err
 	}
-	dir, need := filepath.Join(data, wal.DirName), model.Bytes(0)
 	for name, size := range sizes {
-		if !fsutil.Exists(filepath.Join(dir, name)) {
+		if !fsutil.Exists(filepath.Join(data, wal.DirName, name)) {
 			need += model.Bytes(size)
 		}
 	}
+	return need, nil
+}
+
+// checkSpaceForWAL fails if the source's pg_wal, and the diverged WAL that must be fetched from the
+// archive, do not fit beside the local WAL. pg_rewind copies every file before it removes any, and
+// a rewind that fails leaves unusable data.
+func checkSpaceForWAL(ctx context.Context, source *session.Source, data string, fork, end wal.LSN) error {
+	need, err := walToCopy(ctx, source, data)
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(data, wal.DirName)
+	need += max(0, model.Bytes(max(end, fork)-fork)-files.SizeOf(dir+"/"))
 	if _, free, known := datadir.FreeSpace(dir); known && need > free {
 		return fmt.Errorf("pg_rewind would copy %s of WAL from %s, but only %s is free in %s; a new base backup is required",
 			need.Human(), source.Addr, free.Human(), dir)
@@ -151,12 +180,12 @@ func (m *Manager) rewindTo(ctx context.Context, st *datadir.State, source *sessi
 		return err
 	}
 	defer unlock()
-	here, err := m.data.Vacate(ctx, st, data, datadir.NewSuffix(datadir.AsidePrefix))
+	here, err := m.data.VacateForRewind(ctx, st, data, datadir.NewSuffix(datadir.AsidePrefix), source.Addr)
 	if err != nil {
 		return err
 	}
 	target, next := here.Spare(st.Spare), *st
-	next.Rewound, next.Spared = source.Addr, 0
+	next.Spared = 0
 	if err := m.data.ReplaceState(st, next); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/monitor"
 	"ferryman/dbhooks/postgres/internal/postmaster"
@@ -36,6 +37,7 @@ func (m *Manager) abandonIfWALMissing(ctx context.Context, from string) error {
 		}
 		lacks = "WAL segment " + segment + ", which is neither in the WAL archive nor on " + from
 	}
+	_ = datadir.MarkExpendable(data) // otherwise the data stay until an operator removes them
 	next := st
 	next.Torn, next.Rewound = true, ""
 	if err := m.data.ReplaceState(&st, next); err != nil {

@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // unreplicated caches Instance.Unreplicated. The slots are kept apart from the tables, whose check
@@ -99,7 +100,7 @@ func (k *SlotKeeper) findUnlogged(ctx context.Context, c *session.Client, limit 
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(limit, session.UpkeepTimeout))
 	defer cancel()
 	used := slices.DeleteFunc(in.Sequences, func(database string) bool { return k.hasOnlyUnusedSequences(ctx, database) })
-	return append(report.List("the rows of unlogged tables in database %s", in.Tables),
+	return append(report.List(model.UnloggedRows+" in database %s", in.Tables),
 		report.List("the values of unlogged sequences in database %s", used)...), nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 func TestReserveSlotsAreNotTreatedAsUserSlots(t *testing.T) {
@@ -26,13 +27,15 @@ func TestWhenAReserveSlotIsDropped(t *testing.T) {
 	}{
 		{"slot is up to date", true, 2, false},
 		{"lagging slot is kept if PostgreSQL enforces the limit", false, far, false},
-		{"lagging slot is dropped if PostgreSQL has no limit", true, far, true},
+		{"lagging slot is kept while the disk has room", true, far, false},
+		{"lagging slot is dropped before it fills the disk", true, 100 * far, true},
 	} {
 		s := Slot{Name: ReserveName("shop"), Type: "logical", Active: true, Feedback: true, Restart: 1, Unbounded: c.unbounded}
-		if got := s.ReserveDropReason(c.end, nil); (got != "") != c.want {
+		disk := &model.Disk{Size: 1 << 40, Free: 900<<30 - model.Bytes(c.end)}
+		if got := s.ReserveDropReason(c.end, disk); (got != "") != c.want {
 			t.Errorf("%s: got %q", c.name, got)
 		}
-		if s.Name = "capture"; s.ReserveDropReason(c.end, nil) != "" {
+		if s.Name = "capture"; s.ReserveDropReason(c.end, disk) != "" {
 			t.Errorf("%s: a user's slot would be dropped", c.name)
 		}
 	}

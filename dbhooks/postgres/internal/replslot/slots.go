@@ -115,11 +115,11 @@ func (s Slot) DropReason(end wal.LSN, idle time.Duration, space *model.Disk) str
 		return "PostgreSQL has invalidated the replication slot"
 	case space != nil && space.Short() && retained > space.Free:
 		return "the disk is nearly full"
-	case s.Unbounded && !s.IsClone() && retained > MaxRetainedWAL:
+	case s.Unbounded && !s.IsClone() && !s.IsReserve() && retained > MaxRetainedWAL:
 		return "the WAL retained by the replication slot exceeds the limit of " + MaxRetainedWAL.Human()
 	case s.Feedback && idle >= MaxIdleWithFeedback:
 		return "the replication slot has been inactive for an hour and holds back vacuum"
-	case idle >= MaxIdle:
+	case idle >= MaxIdle && (!s.IsClone() || retained > CaughtUpWithin): // else a long copy is advancing it
 		return "the replication slot has been inactive for 24 hours"
 	}
 	return ""
@@ -154,9 +154,9 @@ const CloneSuffix = "_clone"
 // CaughtUpWithin is the lag below which a member's ordinary slot is enough.
 const CaughtUpWithin = MaxRetainedWAL / 4
 
-// CloneRetention returns the Retention of the clone slots.
+// CloneRetention returns the Retention of the clone slots, and of those of a reserve.
 func CloneRetention(all []Slot, end wal.LSN, space *model.Disk) []conf.Setting {
-	return Retention(slices.DeleteFunc(slices.Clone(all), func(s Slot) bool { return !s.IsClone() }), end, space)
+	return Retention(slices.DeleteFunc(slices.Clone(all), func(s Slot) bool { return !s.IsClone() && !s.IsReserve() }), end, space)
 }
 
 // Retention raises our default max_slot_wal_keep_size to half of the available disk space while one

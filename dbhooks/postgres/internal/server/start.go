@@ -130,6 +130,7 @@ func (c *Controller) prepareData(ctx context.Context, st *datadir.State, data st
 		err = c.data.RefuseRecoveryTarget(data)
 	}
 	if err == nil {
+		_ = fsutil.RemoveFiles(data, datadir.ExpendableName) // if that fails, so does the start
 		c.data.RecordLeftoverTargets(data)
 		err = c.data.FenceIfPromotedByHand(st, data)
 	}

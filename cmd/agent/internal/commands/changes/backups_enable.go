@@ -287,7 +287,7 @@ func (b *backupsEnabler) awaitFirstBackup() error {
 		status := assess.BackupsOf(r, false)
 		if status == nil {
 			return true, errors.New("a newer desired state has turned the backups off")
-		} else if status.Verified != nil || status.Last != nil && r.State.BackupPolicy().VerifyEvery == model.Never {
+		} else if status.Verified != nil || status.Checked != nil || status.Last != nil && r.State.BackupPolicy().VerifyEvery == model.Never {
 			return true, nil
 		}
 		for _, st := range r.State.Steps {

@@ -155,7 +155,7 @@ func whyNotReady(r model.Report) string {
 		return "the database accepts no writes yet: " + w.Reason
 	case backups != nil && len(backups.Problems) > 0:
 		return backups.Problems[0]
-	case backups != nil && (backups.Last == nil || backups.Verified == nil && s.BackupPolicy().VerifyEvery != model.Never):
+	case backups != nil && (backups.Last == nil || backups.Verified == nil && backups.Checked == nil && s.BackupPolicy().VerifyEvery != model.Never):
 		return "waiting for the first backup and its test restore"
 	}
 	for _, g := range effect.Gaps(r) {

@@ -23,7 +23,8 @@ func reviewCommand() *cobra.Command {
 	var ignored []string
 	c := &cobra.Command{Use: "review", Short: "Check whether the cluster is ready for production", Args: cobra.NoArgs,
 		Long: `Check the cluster's health, failover mode, durability, votes, zones, backups and TLS, and
-whether the desired state is in effect. Name a remedy for each risk.
+whether the desired state is in effect. Name a remedy for each risk. Also say how a
+verification, a restore and a reinit would copy the database, in what space and time.
 Host names are resolved on one node only, so run the command on each.
 
 The command changes nothing, and exits with 1 if it finds a risk.`,
@@ -33,13 +34,18 @@ The command changes nothing, and exits with 1 if it finds a risk.`,
 					return cli.Usage("--ignore %q: expected one of %s", topic, strings.Join(review.Topics, ", "))
 				}
 			}
-			findings, err := findRisks(c, &v)
+			report, findings, err := findRisks(c, &v)
 			if err == nil {
 				var more []review.Finding
 				more, err = reviewServer(c, &v)
 				findings = append(findings, more...)
 			}
 			findings = slices.DeleteFunc(findings, func(f review.Finding) bool { return slices.Contains(ignored, f.Topic) })
+			if err == nil && v.Form == cli.FormTable {
+				for _, line := range review.Recovery(report) {
+					cli.Say(c, "%s", line)
+				}
+			}
 			switch {
 			case err != nil:
 			case v.Form != cli.FormTable:
@@ -74,16 +80,16 @@ func reviewServer(c *cobra.Command, v *view.Viewer) (findings []review.Finding, 
 	return findings, err
 }
 
-func findRisks(c *cobra.Command, v *view.Viewer) (findings []review.Finding, err error) {
+func findRisks(c *cobra.Command, v *view.Viewer) (report model.Report, findings []review.Finding, err error) {
 	if v.IsReadOnly(c) {
-		report, err := v.StoredReport(c)
-		if err != nil {
-			return nil, err
+		if report, err = v.StoredReport(c); err != nil {
+			return report, nil, err
 		}
 		cli.Say(c, "host names and subnets are not checked, because that needs an operator's key")
-		return review.Cluster(report), nil
+		return report, review.Cluster(report), nil
 	}
-	err = v.WithReport(c, func(ctx context.Context, client *rpc.ControlClient, report model.Report) error {
+	err = v.WithReport(c, func(ctx context.Context, client *rpc.ControlClient, current model.Report) error {
+		report = current
 		local, err := client.Local(ctx)
 		if err != nil {
 			return err
@@ -98,5 +104,5 @@ func findRisks(c *cobra.Command, v *view.Viewer) (findings []review.Finding, err
 		findings = slices.Concat(review.Cluster(report), names, subnets)
 		return err
 	})
-	return findings, err
+	return report, findings, err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
@@ -130,6 +131,8 @@ func reinitCommand() *cobra.Command {
 		Short: "Rebuild a replica, or the services of an NDB host",
 		Long: `Replace the data of a replica with a new clone, and wait until the replica is streaming.
 The old data are preserved on that host until you remove them with "ferryman set-aside".
+If a second copy does not fit, PostgreSQL restores a backup over them instead, provided that
+they have no writes of their own.
 
 The request is refused for the primary, while the primary is down, if commits would block
 without NODE, and if it would exceed rollout.maxUnavailable.
@@ -140,6 +143,9 @@ or only the one that --slot names.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return n.run(c, args[0], func(r model.Report, m model.Member) cli.Prompt {
 				question := fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, cli.PrimaryOf(r))
+				if method, ok := plan.PreviewCopies(r).Clones[m.ID]; ok {
+					cli.Say(c, "the clone %s", method)
+				}
 				if r.State.Topology != nil {
 					question = fmt.Sprintf("Rebuild %s on %s from the other nodes?", cmp.Or(n.slot, "all services"), m.Name)
 				}

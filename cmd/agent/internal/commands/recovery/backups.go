@@ -124,7 +124,8 @@ supports that and no full backup is due.`,
 func backupsVerifyCommand() *cobra.Command {
 	return backupRequestCommand("verify", "Prove that the newest backup can be restored",
 		`Restore the newest backup into a scratch directory on one node, check the data, and print
-the backup's ID. The running databases are not touched.`,
+the backup's ID. The running databases are not touched. If no node has room for a copy of
+PostgreSQL, the backup's files are checked instead, and the command says so.`,
 		func() model.RequestKind { return model.RequestVerifyBackup })
 }
 
@@ -168,8 +169,11 @@ func backupRequestCommand(use, short, long string, kind func() model.RequestKind
 			}
 			return k.With(c, func(client *rpc.ControlClient) error {
 				st, err := runBackupRequest(c, &k, client, request, 0)
-				if err == nil && st.Outcome.Result.Backup != nil {
-					_, err = fmt.Fprintln(c.OutOrStdout(), st.Outcome.Result.Backup.Backup)
+				if result := st.Outcome.Result.Backup; err == nil && result != nil {
+					if result.Checked {
+						cli.Say(c, "checked, not restored: no node has room for a copy; set database.verify_dir on one to allow a test restore")
+					}
+					_, err = fmt.Fprintln(c.OutOrStdout(), result.Backup)
 				}
 				return err
 			})

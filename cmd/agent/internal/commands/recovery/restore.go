@@ -21,9 +21,10 @@ import (
 // restorer holds the flags of `ferryman restore`.
 type restorer struct {
 	cli.Console
-	to, fromBackup, node, reason     string
-	into, slot, repository           string
-	second, dry, yes, noWait, cancel bool
+	to, fromBackup, node, reason string
+	into, slot, repository       string
+	second, dry, noWait, cancel  bool
+	costs                        cli.Costs
 	// local is the agent's report, once openCopier has asked for it.
 	local rpc.LocalReport
 }
@@ -36,8 +37,9 @@ backup, or "latest". A time without a zone is in this host's zone. PostgreSQL al
 point:NAME for a restore point, and before-xid:ID or after-xid:ID for a transaction.
 
 One node restores a copy while the cluster keeps serving. Only when the copy has reached
-the target is the primary fenced and the copy promoted. The other nodes are then re-cloned.
-Changes after the target are no longer in the database; every node preserves its old data.
+the target is the primary fenced and the copy promoted. The other nodes are then rewound or
+re-cloned. Changes after the target stay in the repository, or in a node's preserved data.
+If no node has room for a second copy, PostgreSQL restores over the data of a replica.
 NDB differs: it loads a backup only into a cluster without tables.
 
 With --into, restore a copy into a directory on this host instead, and leave the cluster
@@ -94,7 +96,7 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 	f.StringVar(&r.slot, "slot", "", "with --into, the service whose backups to read, if this node runs several")
 	f.StringVar(&r.reason, "reason", "", "reason for the request, shown in the list of events")
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
-	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	r.costs.AddFlags(c, "do not ask for confirmation")
 	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")
 	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, unless it is already replacing the cluster's data; "+
 		"after an interrupted restore of NDB, keep the tables that it left")
@@ -128,8 +130,11 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, b
 	if request.Restore.Time.After(before.Time) { // it has passed here, and the report is a moment old
 		before.Time = request.Restore.Time
 	}
+	current := before
 	// Apply the request locally. This also rejects target fields that an older agent would ignore.
-	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &request}); err != nil {
+	granted := request // its costs are confirmed below
+	granted.Consent = model.ConsentTo(model.CostKinds()...)
+	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &granted}); err != nil {
 		return err
 	}
 	preview, err := plan.PreviewRestore(before)
@@ -153,11 +158,19 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient, b
 	if preview.NeedsEmpty {
 		question = "Load the backup into cluster "
 	}
-	if err == nil && !r.dry && !r.yes {
-		err = cli.Confirm(c, question+model.ClusterName(before.State.Cluster)+"?",
-			"restore changes the data of the whole cluster; pass --yes to confirm")
+	if err != nil {
+		return err
 	}
-	if err != nil || r.dry {
+	costs := cli.Judge(current, request).Costs
+	if r.dry {
+		for _, cost := range costs {
+			cli.Say(c, "warning: %s; this needs --accept %s", cost.Message, cost.Kind)
+		}
+		return nil
+	}
+	request.Consent, err = r.costs.Consent(c, costs, cli.Prompt{Question: question + model.ClusterName(before.State.Cluster) + "?",
+		Always: true, NeedsYes: "restore changes the data of the whole cluster; pass --yes to confirm"})
+	if err != nil {
 		return err
 	}
 	if before, err = r.Report(c, client); err != nil {

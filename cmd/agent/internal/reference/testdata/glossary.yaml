@@ -61,6 +61,7 @@ waits:
   no-document: No desired state has been accepted, or it does not say what to run.
   no-nodes: The rollout has no nodes to update.
   no-primary: The action needs a reachable, writable primary.
+  no-room: There is no disk space for a second copy, and the old data cannot be overwritten yet.
   no-service: An agent is not reporting one of its services.
   node-request: The rollout is waiting for a `ferryman restart` or `ferryman reinit`.
   not-streaming: A replica has stopped streaming from the primary.
@@ -274,6 +275,7 @@ status:
   reserve: Built-in engines only. On the reserve of a major upgrade, its lag and what an undo would lose.
   role: Either `primary` or `replica`.
   running: The server is running.
+  room: The free space for a second copy of the data, in bytes, as `beside`.
   setAside: Preserved data directories, each with `path`, `bytes` and the timestamp `since`.
   stalledFor: With `commitsStalled`, how long ago commits last made progress, if that is known.
   fits: Built-in engines only. The parameters that suit this host, before a database with roles is created.
@@ -302,6 +304,7 @@ arguments:
   alone: For `preflight`, the primary has failed, so the instance need not be streaming.
   engine: Engine name of the target release.
   epoch: Epoch of the primary. Refuse an epoch older than the latest one seen.
+  copy: Never sent to exec engines.
   standby: Reserved for standby clusters, which exec engines do not support.
   force: For `clone`, preserve and replace the local data even if they look usable. For the `preflight` of a switchover, the primary rejects writes.
   from: Address of the instance to replicate or clone from.
@@ -333,6 +336,7 @@ result:
   major: Built-in engines only. What a step of a major upgrade has found.
   noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.
   position: Replication position after the operation.
+  noRoom: Set by the agent if a copy has failed for lack of disk space.
   notes: Side effects that an operator should know of, in the past tense. Each becomes an event.
   primaryFirst: The parameters must be applied to the primary before the replicas.
   restartNeeded: The parameters take effect only after a restart.

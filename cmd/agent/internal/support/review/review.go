@@ -18,7 +18,7 @@ import (
 
 // Topics lists the values of Finding.Topic.
 var Topics = []string{"health", "failover", "durability", "hosts", "votes", "zones", "backups", "tls", "settings", "names",
-	"source", "unreplicated", "desired", "pooler"}
+	"source", "unreplicated", "desired", "pooler", "space"}
 
 // Finding is a risk and what to do about it.
 type Finding struct {
@@ -69,6 +69,7 @@ func Cluster(report model.Report) []Finding {
 	r.reviewSize()
 	r.reviewVotes()
 	r.reviewBackups()
+	r.reviewSpace()
 	r.reviewTLS()
 	r.reviewDNS()
 	r.reviewPoolers()
@@ -308,7 +309,7 @@ func (r *reviewer) reviewBackups() {
 			r.add("backups", b.VerifyCommand(), "the backups in %s are unproven: Ferryman has never been tested "+
 				"with %s's own programs, and no test restore has passed in this cluster",
 				b.Repository, builtin.Resolve(r.doc.Database.Engine).Title)
-		} else if status.Verified == nil {
+		} else if status.Verified == nil && status.Checked == nil {
 			r.add("backups", b.VerifyCommand(), "no backup in %s has been restored as a test", b.Repository)
 		}
 	}

@@ -1,0 +1,196 @@
+//go:build lab
+
+package lab
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman/model"
+	"ferryman/test/internal/harness"
+)
+
+// fullDiskTest is a cluster whose data disks are 80% full. It needs LAB_DATA.
+type fullDiskTest struct {
+	*majorTest
+	rows string // the checksum that every node must have
+}
+
+const checksumQuery = "select count(*) || ':' || sum(hashtextextended(big::text, 0)) from big"
+
+var slowCopy = harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}
+
+// TestPostgreSQLRecoversOnFullDisks runs every operation that copies the database, with a power
+// failure in each, and compares all rows.
+func TestPostgreSQLRecoversOnFullDisks(t *testing.T) {
+	s := &fullDiskTest{majorTest: newMajorTest(t)}
+	s.bootstrapOlderVersion(t, s.desiredStateScript(", parameters: {max_wal_size: 64MB, min_wal_size: 32MB, wal_keep_size: 16MB}")+
+		aptInstall+`pgbackrest; install -d -o postgres -g postgres -m 700 /shared/backups
+		echo 'backups: {directories: [/shared/backups]}' >/etc/ferryman/agent.d/backups.yaml
+		echo 'backups: {repository: {path: /shared/backups, unencrypted: true}}' >>/etc/ferryman/desired.yaml
+		echo postgresql-17 >>/etc/ferryman/packages; ferryman setup
+	`)
+	s.awaitBackups(t, "the first backup is verified", func(b *model.BackupState) bool { return b.Verified != nil })
+	s.load(t)
+	s.runLoggingEvents(t,
+		scenario{"verification", s.verifyBackup},
+		scenario{"reinit", s.reinit},
+		scenario{"emptied host", s.emptyHost},
+		scenario{"restore and its undo", s.restoreAndUndo},
+		scenario{"major upgrade", s.upgradeAndRelease},
+	)
+}
+
+func (s *fullDiskTest) used(t *testing.T, host string) int {
+	t.Helper()
+	percent, err := strconv.Atoi(s.run(t, host, "df --output=pcent /var/lib/postgresql | tr -dc 0-9"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return percent
+}
+
+func (s *fullDiskTest) load(t *testing.T) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
+	s.mustSQL(t, primary, "create table big (n serial primary key, pad text)")
+	for s.used(t, primary) < 80 {
+		s.mustSQL(t, primary, "insert into big (pad) select repeat(md5(n::text), 30) from generate_series(1, 25000) n",
+			"vacuum freeze big", "select pg_switch_wal()")
+		s.awaitSQL(t, primary, "select count(*) = 0 from pg_ls_archive_statusdir() where name like '%.ready'")
+		s.awaitSQL(t, primary, "select bool_and(replay_lsn > pg_current_wal_lsn() - 1e6) from pg_stat_replication")
+		s.onAll(t, "cd /; "+asPostgres+"psql -Xqc checkpoint")
+	}
+	s.runBlock(t, primary, "ferryman backups create --full 2>&1; df -h /var/lib/postgresql")
+	s.change(t, "update big set pad = 'changed' where n % 10000 = 1")
+}
+
+// change runs a statement on the primary, and records the rows that result.
+func (s *fullDiskTest) change(t *testing.T, statement string) {
+	t.Helper()
+	s.rows = s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)), statement, checksumQuery)
+}
+
+// compare waits until the cluster has settled, and compares the rows of all nodes but a reserve.
+func (s *fullDiskTest) compare(t *testing.T) model.Report {
+	t.Helper()
+	r := s.awaitWith(t, slowCopy, "the cluster has settled", func(r model.Report) error {
+		if r.State.Restore.Open() || len(r.State.NodeRequests)+len(r.State.Superseded) > 0 {
+			return fmt.Errorf("it is waiting for %+v", r.Decision.Waits)
+		}
+		_, err := settledVersion(r)
+		return err
+	})
+	for id, m := range r.State.Members {
+		if !r.State.Major.IsReserve(id) {
+			s.awaitSQL(t, m.Name, "select ("+checksumQuery+") = '"+s.rows+"'")
+		}
+	}
+	return r
+}
+
+// cutPowerAt waits until a process matches the pattern on one of the hosts, and restarts that host.
+func (s *fullDiskTest) cutPowerAt(t *testing.T, pattern string, hosts ...string) {
+	t.Helper()
+	often := harness.Wait{Timeout: majorTimeout, Interval: 50 * time.Millisecond}
+	often.Until(t, "a process matches "+pattern, func() error {
+		for _, host := range hosts {
+			if _, err := s.try(host, "pgrep", "-f", pattern); err == nil {
+				s.lab(t, "kill", host)
+				s.lab(t, "start", host)
+				t.Logf("%s lost its power while it ran %s", host, pattern)
+				return nil
+			}
+		}
+		return fmt.Errorf("none does on %v", hosts)
+	})
+}
+
+func (s *fullDiskTest) verifyBackup(t *testing.T) {
+	out, _ := s.try("n1", "ferryman", "review")
+	for _, want := range []string{"a verification only checks", "a restore overwrites", "a reinit of"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("review does not say %q:\n%s", want, out)
+		}
+	}
+	if out := s.runBlock(t, "n1", "ferryman backups verify 2>&1"); !strings.Contains(out, "checked, not restored") {
+		t.Error("the verification does not say that it has only checked the files")
+	}
+
+	host := harness.Replicas(s.currentReport(t))[0]
+	s.run(t, host, "echo 'database: {verify_dir: /var/cache/verify}' >/etc/ferryman/agent.d/verify.yaml; "+
+		"ferryman setup; systemctl restart ferryman")
+	s.await(t, host+" reports its directory", harness.Holds(func(r model.Report) bool {
+		room := instanceOn(r, host).Room
+		return checkHealthy(r) == nil && room != nil && room.Scratch > 0
+	}))
+	s.ferryman(t, host, "backups verify --no-wait")
+	s.cutPowerAt(t, "restore:local", host)
+	s.awaitWith(t, slowCopy, "the backup is restored as a test", harness.Holds(func(r model.Report) bool {
+		b := r.State.Backups
+		return b.Checked == nil && b.Verified != nil && b.Verified.Backup == b.Catalog.Newest().ID
+	}))
+	s.run(t, host, `test -z "$(ls -A /var/cache/verify)"; rm /etc/ferryman/agent.d/verify.yaml; systemctl restart ferryman`)
+	s.compare(t)
+}
+
+func (s *fullDiskTest) reinit(t *testing.T) {
+	before := s.compare(t)
+	host := harness.Replicas(before)[0]
+	downtime := watchWrites(t.Context())
+	defer func() { t.Logf("the longest time without a commit was %s", downtime()) }()
+	s.runBlock(t, harness.PrimaryHost(before), "ferryman reinit --yes --no-wait "+host+" 2>&1")
+	s.cutPowerAt(t, "restore:local", host)
+	s.change(t, "update big set pad = 'during the reinit' where n = 2")
+	s.compare(t)
+	s.run(t, host, "find /var/lib -name ferryman-clone.log -exec cat {} + | grep 'is restoring backup'")
+}
+
+// emptyHost loses a replica's data, which leaves it in the state of a replacement.
+func (s *fullDiskTest) emptyHost(t *testing.T) {
+	host := harness.Replicas(s.compare(t))[1]
+	s.run(t, host, "systemctl stop ferryman "+instance+"; find /var/lib/postgresql/15/main -mindepth 1 -delete; systemctl start ferryman")
+	s.cutPowerAt(t, "restore:local", host)
+	s.compare(t)
+}
+
+func (s *fullDiskTest) restoreAndUndo(t *testing.T) {
+	before := s.compare(t)
+	primary, restored := harness.PrimaryHost(before), s.rows
+	target := s.serverTime(t, primary)
+	s.change(t, "delete from big where n between 100 and 1100")
+	undone, undoTarget := s.rows, s.serverTime(t, primary)
+
+	if out := s.runBlock(t, primary, "ferryman restore --dry-run --to "+target); !strings.Contains(out, "overwrites a replica's data") {
+		t.Error("the dry run does not name its method")
+	}
+	downtime := watchWrites(t.Context())
+	defer func() { t.Logf("the longest time without a commit was %s", downtime()) }()
+	s.ferryman(t, primary, "restore --yes --no-wait --to "+target)
+	s.cutPowerAt(t, "restore:local", harness.Replicas(before)...)
+	s.rows = restored
+	after := s.compare(t)
+	if events := eventsBetween(before, after); strings.Count(events, "rewound the data") != 2 {
+		t.Errorf("the other two nodes were not rewound:\n%s", events)
+	}
+
+	s.ferryman(t, primary, "restore --yes --no-wait --to "+undoTarget)
+	s.cutPowerAt(t, "pg_rewind", labHosts...)
+	s.rows = undone
+	s.compare(t)
+}
+
+func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
+	s.compare(t)
+	s.runBlock(t, "n1", "ferryman upgrade "+s.next.number()+" --approve 17 2>&1")
+	s.change(t, "update big set pad = 'upgraded' where n = 3")
+	r := s.compare(t)
+	if !r.State.Major.In(model.MajorReversible) {
+		t.Fatalf("the upgrade is in phase %s, without a reserve", r.State.Major.Phase)
+	}
+	s.runBlock(t, "n1", "ferryman rollout release-reserve --yes 2>&1")
+	s.cutPowerAt(t, "restore:local|pg_basebackup", r.State.NodeName(r.State.Major.Reserve))
+	s.compare(t)
+}
