@@ -288,13 +288,14 @@ func (c *localCluster) awaitRestore(t *testing.T, after uint64) *model.Restore {
 }
 
 // checkPreserved fails the test unless every node has a data directory that was preserved after
-// since. It then removes the preserved directories.
+// since, or else may have been rewound. It then removes the preserved directories.
 func (c *localCluster) checkPreserved(t *testing.T, since time.Time) {
 	t.Helper()
 	r := c.await(t, "every node reports its preserved data", func(r model.Report) error {
 		for _, name := range harness.Names(r) {
-			all := harness.StatusOf(t, r, name).Services[0].Instance.SetAside
-			if len(all) == 0 || all[len(all)-1].Since.Before(since.Truncate(time.Second)) {
+			svc := harness.StatusOf(t, r, name).Services[0]
+			all, rewinds := svc.Instance.SetAside, svc.Backups.Delta && name != harness.PrimaryHost(r)
+			if !rewinds && (len(all) == 0 || all[len(all)-1].Since.Before(since.Truncate(time.Second))) {
 				return fmt.Errorf("%s has preserved %v", name, all)
 			}
 		}

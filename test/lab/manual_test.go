@@ -127,7 +127,7 @@ func (s manualTest) followGuides(t *testing.T) {
 	s.observe(t, example{"operations/monitoring.md", "Reading the status", 0, `^(Writes|NODE|n\d) `})
 	s.show(t, example{"operations/routine.md", "Rebuild a replica", 0, `^reinit of`})
 	s.awaitHealthy(t)
-	s.observe(t, example{"backups/restore.md", "Restoring the cluster", 0, `^(Target|Backup|Node|Writes|Data) |every node preserves`})
+	s.observe(t, example{"backups/restore.md", "Restoring the cluster", 0, `^(Target|Backup|Node|Writes|Data) |they stay in the repository`})
 	s.show(t, example{"operations/routine.md", "Manual maintenance", 0, `^Ferryman is`})
 	s.awaitHealthy(t)
 	s.show(t, example{"operations/hosts.md", "Stopping", 0, `^all databases`})

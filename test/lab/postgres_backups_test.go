@@ -134,8 +134,8 @@ func (s backupTest) undoDropTable(t *testing.T) {
 	s.tables.compare(t, labHosts...)
 	after := s.awaitHealthy(t)
 	for _, host := range labHosts {
-		if len(instanceOn(after, host).SetAside) == 0 {
-			t.Errorf("the previous data of %s were not preserved", host)
+		if len(instanceOn(after, host).SetAside) == 0 && !strings.Contains(eventsBetween(before, after), host+": rewound the data") {
+			t.Errorf("the previous data of %s were neither preserved nor rewound", host)
 		}
 	}
 	s.awaitBackups(t, "a backup follows the restore", func(b *model.BackupState) bool {

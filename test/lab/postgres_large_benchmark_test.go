@@ -35,7 +35,7 @@ func TestLargeRecoveryBenchmark(t *testing.T) {
 	}
 	b := largeBenchmark{&fullDiskTest{majorTest: newMajorTest(t)}, 9 * size * rowsPerBatch}
 	b.bootstrapOlderVersion(t, b.desiredStateScript(`, parameters: {max_wal_size: 256MB, wal_keep_size: 16MB, pgbackrest.repo1-block: "y"}`)+
-		aptInstall+`pgbackrest; install -d -o postgres -g postgres -m 700 /shared/backups
+		"sed -i 's/ durability: required,//' /etc/ferryman/desired.yaml\n"+aptInstall+`pgbackrest; install -d -o postgres -g postgres -m 700 /shared/backups
 		echo 'backups: {directories: [/shared/backups]}' >/etc/ferryman/agent.d/backups.yaml; ferryman setup
 	`)
 	primary := harness.PrimaryHost(b.awaitHealthy(t))

@@ -77,7 +77,7 @@ func (s *fullDiskTest) change(t *testing.T, statement string) {
 func (s *fullDiskTest) compare(t *testing.T) model.Report {
 	t.Helper()
 	r := s.awaitWith(t, slowCopy, "the cluster has settled", func(r model.Report) error {
-		if r.State.Restore.Open() || len(r.State.NodeRequests)+len(r.State.Superseded) > 0 {
+		if r.State.Restore.Open() || len(r.State.NodeRequests) > 0 || len(r.State.Superseded) > 0 && !r.State.Major.In(model.MajorReversible) {
 			return fmt.Errorf("it is waiting for %+v", r.Decision.Waits)
 		}
 		_, err := settledVersion(r)

@@ -176,7 +176,7 @@ func (t *trial) checkVolumes(context.Context) (err error) {
 		}
 	}
 	if _, free, known := datadir.FreeSpace(t.path); known && t.Args.Major.Reserve && free < t.size() {
-		t.found.Notices = append(t.found.Notices, fmt.Sprintf("a clone after an undo, or after the release of the reserve, "+
+		t.found.Notices = append(t.found.Notices, fmt.Sprintf("a clone after an undo, or without backups after the release of the reserve, "+
 			"needs up to %s beside the preserved data, but only %s is free", t.size().Human(), free.Human()))
 	}
 	dir := t.spare("link").Data()

@@ -140,16 +140,20 @@ func (c *Clone) findWrites(ctx context.Context, own wal.Lineage) error {
 // less than a clone. Otherwise it leaves them to the clone.
 func (c *Clone) RewindAfterRestore(ctx context.Context, data string) (rewound bool, _ error) {
 	own, err := c.data.Inspect(data)
-	fork, unrelated := divergencePoint(c.Primary, own)
-	if err != nil || unrelated != nil {
+	if err != nil {
 		return false, nil
 	}
-	if own.LSN <= fork { // they end before the restore's target, so replication can continue
+	// They end before the restore's target, or the outcome of an earlier rewind was lost.
+	if c.Primary.Lineage.Contains(own.History(), own.LSN) {
 		sends, err := c.Primary.HasWALFrom(ctx, own.LSN)
 		if err != nil || !sends || c.State.FollowsRemote() {
 			return false, err
 		}
 		return true, c.stopServer(ctx, data)
+	}
+	fork, unrelated := divergencePoint(c.Primary, own)
+	if unrelated != nil || own.LSN <= fork {
+		return false, nil
 	}
 	copied, err := walToCopy(ctx, c.Primary, data)
 	if err != nil || copied+model.Bytes(own.LSN-fork) >= c.Needs.size() {
