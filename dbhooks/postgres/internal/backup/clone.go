@@ -119,9 +119,9 @@ func (c *RestoredCopy) DownloadClone(ctx context.Context, to datadir.Volumes) er
 	return fsutil.Ignore(atomicfile.Rename(filepath.Join(to.Data(), SavedAutoName), filepath.Join(to.Data(), conf.AutoName)), fs.ErrNotExist)
 }
 
-// KeepWAL implements repair.Repository. It archives the segments that the repository lacks. Only the
-// server that has written the timeline archives its incomplete last one, because a replica's may be
-// shorter, and would then hide the rest.
+// KeepWAL implements repair.Repository. It archives the segments that the repository lacks. Only
+// the server that has written the timeline archives its incomplete last one, because a replica's
+// may be shorter, and would then hide the rest.
 func (m *Manager) KeepWAL(ctx context.Context, own wal.Lineage, damaged []string) error {
 	return m.RunForRepair(ctx, damaged, func(ctx context.Context, j *Job) error {
 		walDir := filepath.Join(j.data, wal.DirName)

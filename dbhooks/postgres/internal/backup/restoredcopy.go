@@ -147,7 +147,8 @@ func (c *RestoredCopy) prepareDelta(ctx context.Context, dirs datadir.Volumes) (
 	if err := errors.Join(pgbackrest.EndStrayRestores(ctx, filepath.Dir(c.Tool.Dir)), postmaster.StopOrKill(ctx, data)); err != nil {
 		return false, err
 	}
-	// pgBackRest would leave the WAL on another volume, and needs PG_VERSION as a sign of a database.
+	// pgBackRest would leave the WAL on another volume, and needs PG_VERSION as a sign of a
+	// database.
 	err := os.RemoveAll(filepath.Join(data, wal.DirName))
 	if walDir := dirs.DirOf(wal.DirName); walDir != "" {
 		err = errors.Join(err, os.RemoveAll(walDir), os.MkdirAll(walDir, 0o700))

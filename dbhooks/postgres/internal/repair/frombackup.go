@@ -26,7 +26,8 @@ type Repository interface {
 	// primary. It first calls admit, and returns its error. If a backup is damaged, it tries the
 	// previous one, and finally returns ErrNoBackup.
 	RestoreClone(ctx context.Context, c *Clone, to datadir.Volumes, admit func(Backup) error) error
-	// KeepWAL makes sure that the local data, which end at own, can be restored from the repository.
+	// KeepWAL makes sure that the local data, which end at own, can be restored from the
+	// repository.
 	KeepWAL(ctx context.Context, own wal.Lineage, damaged []string) error
 }
 

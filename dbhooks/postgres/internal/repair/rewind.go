@@ -82,7 +82,8 @@ func (m *Manager) rewindFrom(
 	if err := postmaster.StopOrKill(ctx, data); err != nil {
 		return model.Result{}, err
 	}
-	// The slot retains the WAL that the source writes from now on. A standby cluster uses the archive.
+	// The slot retains the WAL that the source writes from now on. A standby cluster uses the
+	// archive.
 	usesSlots := !st.FollowsRemote()
 	if usesSlots {
 		if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
@@ -96,7 +97,8 @@ func (m *Manager) rewindFrom(
 		}
 	}
 	if err = checkSpaceForWAL(ctx, source, data, from, own.LSN); err == nil {
-		// Under load, the source writes more than a member's slot retains before this server streams.
+		// Under load, the source writes more than a member's slot retains before this server
+		// streams.
 		c := &Clone{Manager: m, Primary: source}
 		if usesSlots {
 			c.createCloneSlot(ctx, false)
