@@ -142,6 +142,14 @@ func TestRonDBHostsFailAndChange(t *testing.T) {
 	s.create(t)
 	s.load = startSQLLoad(t, s.sqlHosts[:]...)
 	s.load.balanced.Store(true)
+	// RonDB's mysqld can crash if a data node fails during CREATE TABLE.
+	s.await(t, "the agents have created their table", func(model.Report) error {
+		const query = "SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 'ferryman_sql_objects'"
+		if s.asRoot(t, "n1", query) != "1" || s.asRoot(t, "n4", query) != "1" {
+			return errors.New("an SQL node lacks it")
+		}
+		return nil
+	})
 	runScenarios(t,
 		scenario{"power failure", func(t *testing.T) {
 			s.loseDataHost(t, "n2", "kill", "start", "n2")
