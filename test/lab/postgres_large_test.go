@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -184,6 +185,17 @@ func (s *fullDiskTest) restoreAndUndo(t *testing.T) {
 
 func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
 	s.compare(t)
+	s.awaitBackups(t, "a backup follows the restore", func(b *model.BackupState) bool { return hasBackup(b) && b.FullFrom == 0 })
+	// The WAL of the restores goes with the next checkpoints, and no copy may remain.
+	harness.Slow.Until(t, "the disks are as full as before", func() error {
+		s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)), "select pg_switch_wal()", "checkpoint")
+		for _, host := range labHosts {
+			if s.mustSQL(t, host, "checkpoint"); s.used(t, host) > 84 {
+				return errors.New(s.run(t, host, "hostname; du -sh "+pgHome+"/* "+pgHome+"/main/pg_wal/"))
+			}
+		}
+		return nil
+	})
 	s.runBlock(t, "n1", "ferryman upgrade "+s.next.number()+" --approve 17 2>&1")
 	s.change(t, "update big set pad = 'upgraded' where n = 3")
 	r := s.compare(t)
