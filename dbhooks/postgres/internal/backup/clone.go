@@ -14,6 +14,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -182,9 +183,13 @@ func (j *Job) spanOf(ctx context.Context, own wal.Lineage, walDir string) (_ Spa
 }
 
 // CheckFiles returns a repair.Backup.Check for a backup.
-func (j *Job) CheckFiles(label string) func(context.Context) error {
-	return func(ctx context.Context) error {
+func (j *Job) CheckFiles(label string) func(context.Context, bool) error {
+	return func(ctx context.Context, withWAL bool) error {
 		j.begin("is checking the files of backup "+label, 0)
-		return j.Tool.Verify(ctx, label)
+		err := j.Tool.Verify(ctx, label)
+		if withWAL {
+			return err
+		}
+		return fsutil.Ignore(err, pgbackrest.ErrBadWAL)
 	}
 }

@@ -42,7 +42,7 @@ func (m *Manager) CheckBackup(ctx context.Context, job dbhooks.BackupJob) error 
 		if _, err := j.planVerification(ctx); err != nil {
 			return err
 		}
-		return j.CheckFiles(j.Backup.ID)(ctx)
+		return j.CheckFiles(j.Backup.ID)(ctx, true)
 	})
 }
 

@@ -36,8 +36,8 @@ type Backup struct {
 	Label string
 	// Size is that of its files, and Replay that of the WAL that was written since.
 	Size, Replay model.Bytes
-	// Check reads all of its files, and the archived WAL.
-	Check func(context.Context) error
+	// Check reads all of its files. With withWAL, a fault anywhere in the archive fails it too.
+	Check func(ctx context.Context, withWAL bool) error
 }
 
 // ErrNoBackup means that no backup leads to the primary, or that a base backup would be faster.

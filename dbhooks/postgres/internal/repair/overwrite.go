@@ -9,7 +9,6 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/model"
@@ -65,8 +64,8 @@ func (c *Clone) MakeRoom(ctx context.Context, b Backup) error {
 // overwrite gives up the old data, unless that could lose a write.
 func (c *Clone) overwrite(ctx context.Context, b Backup) error {
 	data := c.Volumes.Data()
-	// The bad WAL may precede the backup. If not, a base backup of the primary remains.
-	if err := b.Check(ctx); err != nil && (c.Primary == nil || !errors.Is(err, pgbackrest.ErrBadWAL)) {
+	// Bad WAL may precede the backup. If not, a base backup of the primary remains.
+	if err := b.Check(ctx, c.Primary == nil); err != nil {
 		return err
 	}
 	if _, err := c.proveExpendable(ctx, data); err != nil {
