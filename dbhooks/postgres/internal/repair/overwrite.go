@@ -117,7 +117,7 @@ func (c *Clone) proveExpendable(ctx context.Context, data string) (wal.Lineage, 
 
 // findWrites fails unless the WAL up to own is on the primary, on another node or in the archive.
 func (c *Clone) findWrites(ctx context.Context, own wal.Lineage) error {
-	if c.Primary != nil && c.Primary.Addr != "" { // the server has kept streaming since c.Primary was read
+	if c.Primary != nil && c.Primary.Client != nil { // the server has kept streaming since c.Primary was read
 		now, err := c.dialer.OpenSource(ctx, c.Primary.Addr)
 		if err != nil {
 			return err
