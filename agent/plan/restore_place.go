@@ -63,7 +63,8 @@ func (r restore) place(workers []backupWorker) (placement, *model.Wait) {
 	return placement{}, wait("no-room", "", "no node has room for a second copy of %s, and none can be overwritten: %s", size.Human(), why)
 }
 
-// awaitRoom adds a wait. In the end it gives the restore up, which keeps backups from being taken.
+// awaitRoom adds a wait, or ends a restore that has lacked room for the progress deadline: no
+// backups are taken while it is open.
 func (r restore) awaitRoom(p *proposal, w *model.Wait) {
 	if w.Code == "no-room" && r.c.Elapsed(r.Since) >= r.c.Policy.ProgressDeadline.Std() {
 		p.transition(model.Transition{Kind: model.TransitionEndRestore, Reason: w.Cause()})

@@ -94,8 +94,8 @@ func recloneSuperseded(c *facts.Cluster, d model.Decision) model.Decision {
 			st.Op, st.Args.Force = model.OpClone, true
 			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
 		case st.Op == model.OpStart && c.HasDelta(primary):
-			// This engine can, and a start would empty the unlogged tables that it has refused to
-			// overwrite.
+			// Repeat the clone: a start would empty the unlogged tables that the engine may have
+			// refused to overwrite.
 			st.Op, st.Args.Force = model.OpClone, true
 			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
 			var retry proposal
