@@ -55,6 +55,7 @@ func (n *node) collectStatus() model.NodeStatus {
 	st.DatabasesStay, st.WritesSeen = n.databasesStay.Load(), n.lastSawWrites(st.Services)
 	st.Paused, st.Generation = n.pauseInEffect(s), n.clusterInfo.Generation()
 	st.Services = markSpares(n.diskProbe.AddTo(st.Services), s.Topology, n.self.ID)
+	st = st.For(s.Members[n.self.ID])
 	// Hide the problem during Raft log replay, which passes through outdated desired states.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {
 		addCause("generation", problem)

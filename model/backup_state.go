@@ -294,6 +294,8 @@ type Restore struct {
 	Restored *RestorePoint `json:"restored,omitempty"`
 	// Reason is why the restore, or its last attempt to make the copy, failed.
 	Reason string `json:"reason,omitempty"`
+	// Interruptions counts the interrupted copies that Failures omits. It requires FormatInPlace.
+	Interruptions int `json:"interruptions,omitempty"`
 }
 
 // Open reports whether r is in progress. r may be nil.

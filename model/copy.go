@@ -71,6 +71,8 @@ const (
 	CopyBeside CopyMethod = "beside"
 	// CopyInPlace overwrites a replica's data.
 	CopyInPlace CopyMethod = "in-place"
+	// CopyOnTemporaryHost makes a copy on a host that the provisioner creates for a verification.
+	CopyOnTemporaryHost CopyMethod = "temporary-host"
 	// CopyCheckOnly makes no copy; a verification then checks the files in the repository.
 	CopyCheckOnly CopyMethod = "check-only"
 	// CopyImpossible means that the operation would be refused for lack of space.
@@ -90,7 +92,7 @@ type CopyPlan struct {
 // String describes the method, the space and the time.
 func (p CopyPlan) String() string {
 	s := map[CopyMethod]string{CopyBeside: "makes a second copy", CopyInPlace: "overwrites a replica's data",
-		CopyCheckOnly: "only checks the backup's files", CopyImpossible: "would fail"}[p.Method]
+		CopyOnTemporaryHost: "runs on a temporary host", CopyCheckOnly: "only checks the backup's files", CopyImpossible: "would fail"}[p.Method]
 	switch {
 	case p.Size == 0:
 	case p.Room == nil:
@@ -125,3 +127,7 @@ func (b *BackupState) CopyTime(size Bytes) time.Duration {
 	}
 	return 0
 }
+
+// MaxInterruptions is how often a copy from a backup can be interrupted before that counts as a
+// failure. The next attempt continues the copy, but the copy may also be what kills the agent.
+const MaxInterruptions = 20

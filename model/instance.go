@@ -478,6 +478,8 @@ type NodeStatus struct {
 	// Packages says which of the cluster's extra packages the host has. It omits those that the
 	// agent has not looked for yet, and an agent of 0.7.0 never looks.
 	Packages map[string]bool `json:"packages,omitempty"`
+	// Verifier takes the place of Services on a temporary host.
+	Verifier *ServiceStatus `json:"verifier,omitempty"`
 }
 
 // Certificate is the validity of a node's certificate.

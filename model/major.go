@@ -208,6 +208,9 @@ type MajorArgs struct {
 	// reserve.
 	Primary bool `json:"primary,omitempty"`
 	Reserve bool `json:"reserve,omitempty"`
+	// Redundant reports that MajorUpgrade.Source keeps all that a replica of the undone version can
+	// have. It requires FormatInPlace.
+	Redundant bool `json:"redundant,omitempty"`
 }
 
 // ReserveStatus is what a reserve reports of itself.

@@ -394,6 +394,8 @@ type Member struct {
 	// Unreplicated is what the services of an engine with roles last reported as
 	// Instance.Unreplicated. It requires FormatSafeDefaults.
 	Unreplicated string `json:"unreplicated,omitempty"`
+	// Verifies has the services that a temporary host declares. It requires FormatInPlace.
+	Verifies []Service `json:"verifies,omitempty"`
 }
 
 // Want is a member's intended membership state.

@@ -184,6 +184,8 @@ type Result struct {
 	SetAside string `json:"setAside,omitempty"`
 	// NoRoom reports that a copy has failed for lack of disk space. It requires FormatInPlace.
 	NoRoom bool `json:"noRoom,omitempty"`
+	// Interrupted reports that the agent exited during the step. It requires FormatInPlace.
+	Interrupted bool `json:"interrupted,omitempty"`
 	// Notes describe side effects that an operator should know of, in the past tense: "dropped
 	// replication slot x because ...". From FormatControls on, each becomes an event, even if the
 	// operation failed.

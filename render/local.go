@@ -55,6 +55,8 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	for _, m := range r.members() {
 		role := ""
 		switch {
+		case m.IsTemporary():
+			role = "temporary"
 		case m.Witness:
 			role = "witness"
 		case v.State.Major.IsReserve(m.ID):

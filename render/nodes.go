@@ -54,7 +54,9 @@ func (r report) node(m model.Member) [][]text {
 	nodeState := r.nodeState(m, v)
 	if len(v.Status.Services) == 0 {
 		role := none
-		if m.Witness {
+		if m.IsTemporary() {
+			role = text{"temporary", dim}
+		} else if m.Witness {
 			role = text{"witness", dim}
 		}
 		return [][]text{{name, role, none, none, none, none, agent, raft, nodeState}}

@@ -173,9 +173,27 @@ func (s backupSchedule) fullIsDue() bool {
 	return s.FullFrom > 0 || s.isScheduled(s.Full, s.Policy.FullEvery)
 }
 
+// rewindPatience is how long after a restore its backup waits for the replicas.
+const rewindPatience = 5 * time.Minute
+
+// yieldsToRewinds reports whether the backup that follows a restore should wait. It would load the
+// only node that has the data, and delay the replicas that a failover needs. Meanwhile the older
+// backups and the archive can restore every write.
+func (s backupSchedule) yieldsToRewinds() bool {
+	c := s.c
+	return s.Archiving && !isRequested(s.Create) && c.HasDelta(c.PrimaryService()) && c.Now.Sub(c.State.Primary.Since) < rewindPatience &&
+		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+			return isUndoneByRestore(c, n.ID()) && n.View.Reachable
+		})
+}
+
 func (s backupSchedule) create(p *proposal) {
 	if s.traits.NotDuringUpgrade && runsMixedVersions(s.c) {
 		p.wait("backup", "", "a backup is due, and will be taken once all database nodes run the same version again")
+		return
+	}
+	if s.yieldsToRewinds() {
+		p.wait("backup", "", "a backup is due, and will be taken once the replicas have the restored data")
 		return
 	}
 	if !s.c.SinglePrimary && s.c.Steps.IsRunning(model.OpBackupCreate) {
@@ -194,26 +212,39 @@ func (s backupSchedule) create(p *proposal) {
 // roomPatience is how long a verification waits for the only node that has room for it.
 const roomPatience = 10 * time.Minute
 
-// verify proposes a test restore on a node with room for it. If no node has any, the backup's files
-// are checked instead.
-func (s backupSchedule) verify(p *proposal) {
-	workers, size := s.healthyWorkers(), s.Catalog.Newest().Size
-	roomy := slices.DeleteFunc(slices.Clone(workers), func(w backupWorker) bool { return !facts.FitsVerification(w.Service, size) })
-	var args model.BackupArgs
-	returning := firstNode(s.c.Serving, func(n upgrade.Node) bool {
+// workersWithRoom returns the healthy workers that can restore the newest backup, and a node that
+// can and has been away for less than roomPatience.
+func (s backupSchedule) workersWithRoom() (roomy []backupWorker, returning *upgrade.Node) {
+	size := s.Catalog.Newest().Size
+	roomy = slices.DeleteFunc(s.healthyWorkers(), func(w backupWorker) bool { return !facts.FitsVerification(w.Service, size) })
+	return roomy, firstNode(s.c.Serving, func(n upgrade.Node) bool {
 		away := max(s.c.UnreachableFor(n), s.c.Elapsed(cmp.Or(n.View.DownSince, s.c.Now)))
 		svc := s.c.ServiceOn(n)
 		return svc.LastKnown().Room != nil && svc.LastKnown().Initialised && facts.FitsVerification(svc, size) && away < roomPatience
 	})
-	if len(roomy) > 0 {
+}
+
+// verify proposes a test restore on a node with room for it, or else on a temporary host. If there
+// is neither, the backup's files are checked instead.
+func (s backupSchedule) verify(p *proposal) {
+	roomy, returning := s.workersWithRoom()
+	workers := s.healthyWorkers()
+	switch temporary, expected := s.temporaryWorker(); {
+	case s.isRunning(model.OpBackupVerify):
+	case len(roomy) > 0:
 		workers = roomy
-	} else if returning != nil {
+	case returning != nil:
 		p.wait("backup", returning.ID(), "the verification is waiting for %s, which has room for it", returning.Name())
+		return
+	case temporary != nil:
+		workers = []backupWorker{*temporary}
+	case expected:
+		p.wait("backup", "", "the verification is waiting for a temporary host, because no node has room for it")
 		return
 	}
 	// An engine can find less room than it has reported, and checks the files only then.
-	args.MayOnlyCheck = s.c.State.Format >= model.FormatInPlace && s.traits.Delta && (len(roomy) == 0 || s.Verify.Failures >= len(roomy))
-	s.attempt(p, model.OpBackupVerify, args, workers)
+	mayOnlyCheck := s.c.State.Format >= model.FormatInPlace && s.traits.Delta && (len(roomy) == 0 || s.Verify.Failures >= len(roomy))
+	s.attempt(p, model.OpBackupVerify, model.BackupArgs{MayOnlyCheck: mayOnlyCheck}, workers)
 }
 
 // verifyIsDue reports whether a verification should run now. A backup that is due at the same time

@@ -12,6 +12,8 @@ import (
 // be known, as without a backup.
 type CopyPreview struct {
 	Verification, Restore model.CopyPlan
+	// NewNode is known only if a new node restores a backup.
+	NewNode model.CopyPlan
 	// Clones has an entry for each replica.
 	Clones map[model.NodeID]model.CopyPlan
 }
@@ -33,6 +35,9 @@ func PreviewCopies(r model.Report) (preview CopyPreview) {
 		if noRoom != nil {
 			preview.Restore = copyPlan(b, model.CopyImpossible, size, facts.RoomOf(workers[0].Service))
 		}
+	}
+	if c.HasDelta(c.PrimaryService()) {
+		preview.NewNode = copyPlan(b, model.CopyBeside, size, nil)
 	}
 	var able []model.ServiceStatus
 	preview.Clones = map[model.NodeID]model.CopyPlan{}
@@ -71,6 +76,9 @@ func planVerification(c *facts.Cluster, b *model.BackupSet, able []model.Service
 		p.Method = model.CopyImpossible
 		if c.State.Format >= model.FormatInPlace && best.Backups.Delta {
 			p.Method = model.CopyCheckOnly
+		}
+		if s := (backupSchedule{BackupSet: b, c: c}); s.lacksRoom() && (temporaryHost(c) != nil || s.canCreateHost()) {
+			p.Method = model.CopyOnTemporaryHost
 		}
 	}
 	return p

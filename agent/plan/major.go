@@ -233,7 +233,9 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 	case stage == model.StageObsolete && isUnstaged(n, complete.Release):
 		p.attempt(c, m.staging(n, complete), m.FirstStep)
 	case stage == model.StageObsolete:
-		attempt(model.OpMajorReset, complete)
+		st := m.step(model.OpMajorReset, n.ID(), complete)
+		st.Args.Major.Redundant = c.State.Format >= model.FormatInPlace && m.In(model.MajorUndone) && !m.Undo.Alone && n.ID() != m.Source
+		p.attempt(c, st, m.FirstStep)
 	case stage == model.StageUpgraded && (n.ID() != m.Source || !m.isAnyReplicaLate()):
 		attempt(model.OpMajorClean, m.To)
 	}

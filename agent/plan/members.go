@@ -31,6 +31,8 @@ func manageMembers(c *facts.Cluster, p *proposal) {
 		}
 		if n.Suffrage == "" {
 			admitMember(c, p, n)
+		} else if n.Member.IsTemporary() {
+			manageTemporaryHost(c, p, n)
 		}
 	}
 	rotateKeys(c, p)

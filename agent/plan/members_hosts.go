@@ -34,6 +34,8 @@ func OrderHosts(s model.State, v model.View, now time.Time) model.HostOrder {
 		missing += len(nodes.replaceable)
 	} else if next != nil && (missing == 0 || missing < 0 && lacksWorkingHosts(c, nodes)) {
 		missing, staying = 1, facts.Filter(staying, func(n *upgrade.Node) bool { return n.ID() != next.ID() })
+	} else if wantsTemporaryHost(c) {
+		missing = 1
 	}
 	o := model.HostOrder{Template: currentTemplate(c), Missing: new(max(0, missing)), MaxHosts: doc.MaxHosts(),
 		JoinTimeout: v.Limits.ProvisionTimeout, Zones: map[string]int{}}
@@ -87,6 +89,9 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	leaving := facts.Tally(c.Nodes, func(n upgrade.Node) bool { return isLeavingInOrder(c, n) })
 	args := model.Args{Total: want + leaving + d.staying, Roles: nodes.roles, Remove: d.remove, Lost: d.lost}
 	missing, limit := facts.Count(want-nodes.kept, "more node"), c.State.Accepted.Document.MaxHosts()
+	if nodes.temporary {
+		missing = "a temporary host"
+	}
 	switch why := whyNoProvisioning(c); {
 	case why != "" && len(nodes.replaceable) > 0:
 		n := nodes.replaceable[0]

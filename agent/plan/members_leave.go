@@ -71,7 +71,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 		return needed, fix
 	case !n.View.Known && !departing:
 		return n.Down, fix
-	case isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0:
+	case isBeingTornDown(c, n, proposed) || n.Member.IsTemporary() || c.HasRoles() && len(n.Member.Services) == 0:
 		return "", fix
 	}
 	// Nodes leave one at a time, and a healthy one does not leave while another is down.

@@ -22,6 +22,7 @@ type census struct {
 	kept        int            // the number of live nodes and of dead ones that may not be replaced
 	roles       map[string]int // the services for which there is no host, by role
 	waits       []*model.Wait  // why dead nodes may not be replaced
+	temporary   bool           // the next host is for a verification
 }
 
 func takeCensus(c *facts.Cluster) census {
@@ -49,7 +50,7 @@ func takeCensus(c *facts.Cluster) census {
 // resize adds, replaces and removes nodes until there are as many as the desired state asks for.
 func resize(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Staying {
-		if n.Member.Witness && c.IsDead(n) {
+		if n.Member.Witness && !n.Member.IsTemporary() && c.IsDead(n) {
 			p.add(wait("dead", n.ID(), "the witness %s has been unreachable for %s", n.Name(), c.UnreachableFor(n).Round(time.Second)).
 				With(remedy.BringBack(n.Name()), remedy.Other("start a new witness").Then(remedy.Leave(n.Name()))))
 		}
@@ -83,6 +84,9 @@ func resize(c *facts.Cluster, p *proposal) {
 		}
 	case nextOutdated(c) != nil:
 		replaceOutdated(c, p, *nextOutdated(c), nodes)
+	case wantsTemporaryHost(c):
+		nodes.temporary = true
+		grow(c, p, want+1, nodes)
 	case len(nodes.all) <= want:
 		removeRetiredHosts(c, p, want, nodes)
 	case c.HasRoles():

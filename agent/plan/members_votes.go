@@ -26,7 +26,7 @@ func countSeats(c *facts.Cluster) (s seats) {
 			s.deadVoters = append(s.deadVoters, n)
 		case n.Suffrage == model.Voter || demotedForRestart:
 			s.voters = append(s.voters, n)
-		case n.Suffrage == model.Nonvoter && n.Member.Want == model.WantActive &&
+		case n.Suffrage == model.Nonvoter && n.Member.Want == model.WantActive && !n.Member.IsTemporary() &&
 			n.View.CaughtUp && n.View.Reachable && !n.Updating && !c.IsReportedLost(n.ID()):
 			s.candidates = append(s.candidates, n)
 		}

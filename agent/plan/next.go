@@ -80,6 +80,7 @@ var (
 // rules lists the rules, highest priority first.
 var rules = []rule{
 	{model.RuleResume, expireHolds, bookkeeping, always},
+	{model.RuleMembers, claimTemporaryHost, ordinary, always},
 	{model.RuleStandby, demoteCluster, bookkeeping, operation.Demotion},
 	{model.RuleRestore, runRestore, evenFrozen, always},
 	{model.RuleMajor, runMajor, operation.MajorWork, always},

@@ -58,7 +58,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeR
 		switch deadline := c.Policy.ProgressDeadline; {
 		case slices.ContainsFunc(steps, model.Step.Open):
 			p.wait(r.Command(), n.ID(), "%s of %s is in progress", r.Command(), n.Name())
-		case done == nil && len(steps) >= attempts:
+		case done == nil && len(steps.WithoutResumed()) >= attempts:
 			endRequest(p, n.ID(), steps.LastReason())
 		case c.Now.Sub(progress) >= deadline.Std():
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))

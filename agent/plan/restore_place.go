@@ -74,10 +74,10 @@ func (r restore) awaitRoom(p *proposal, w *model.Wait) {
 }
 
 // wasInterrupted reports whether the last attempt ended without a verdict of its engine, as when
-// its agent was restarted. Every third attempt goes elsewhere, in case the node is the cause.
+// its agent was restarted. Every third failure goes elsewhere, in case the node is the cause.
 func (r restore) wasInterrupted() bool {
 	last := r.c.Steps.LastClosed(r.Failed, "", model.OpRestoreCopy, 0)
-	return last != nil && last.Outcome.Result.Backup == nil && r.Failures%3 != 0
+	return last != nil && last.Outcome.Result.Backup == nil && (r.Failures%3 != 0 || last.Outcome.Result.Interrupted && r.Interruptions < model.MaxInterruptions)
 }
 
 // whyNotStopped returns why the cluster cannot do without a replica during the restore, or "".

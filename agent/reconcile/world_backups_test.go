@@ -243,7 +243,12 @@ func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail 
 			w.counts["damaged backups found"]++
 			return res, "the backup is damaged"
 		}
-		if out.Checked = args.MayOnlyCheck; out.Checked {
+		if w.state.Members[n.id].IsTemporary() {
+			w.counts["verifications on temporary hosts"]++
+			if n.db.selected.Version == "" || n.db.running || n.db.initialised || w.raft[n.id] == model.Voter {
+				w.violated("backups", "the temporary host %s lacks the programs, or has a database or a vote", n.name)
+			}
+		} else if out.Checked = args.MayOnlyCheck; out.Checked {
 			w.counts["checked backups"]++
 			return res, ""
 		}
@@ -489,15 +494,20 @@ func TestWorldWithFullDisks(t *testing.T) {
 	counts := map[string]int{}
 	for i := range *tightWorlds {
 		seed := uint64(kindStops)*kinds + firstWithBackups + 4*uint64(i) + 2
-		w, err := runWorld(seed, false, "")
-		if err != nil {
-			t.Errorf("seed %d: %v", seed, err)
-		}
-		for what, count := range w.counts {
-			counts[what] += count
+		for _, provisioner := range []bool{false, true} {
+			w := newWorld(seed)
+			if provisioner && !w.enableTemplates() {
+				continue
+			}
+			if err := catchViolation(w.runRandomly); err != nil {
+				t.Errorf("%v\nreplay: go test ./agent/reconcile -run 'TestWorld$' -world.templates=%v -world.seed %d -v", err, provisioner, seed)
+			}
+			for what, count := range w.counts {
+				counts[what] += count
+			}
 		}
 	}
-	for _, what := range []string{"copies in place by clone", "copies in place by restore-copy", "checked backups"} {
+	for _, what := range []string{"copies in place by clone", "copies in place by restore-copy", "checked backups", "verifications on temporary hosts"} {
 		if counts[what] == 0 {
 			t.Errorf("no seed had any %s", what)
 		}

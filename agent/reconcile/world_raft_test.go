@@ -282,5 +282,5 @@ func (w *world) status(n *simNode) model.NodeStatus {
 	w.showHost(n, &st)
 	w.showKeyring(&st)
 	w.showMajor(n, &st.Services[0])
-	return st
+	return st.For(w.state.Members[n.id])
 }

@@ -19,9 +19,9 @@ type effect struct {
 }
 
 var (
-	errInterrupted = errors.New("the agent exited during this operation, so the result is unknown; " +
-		"check the state of the service")
-	errLost = errors.New("the agent's operation journal was lost, so this operation may have run " +
+	errExited      = errors.New("the agent exited during this operation")
+	errInterrupted = fmt.Errorf("%w, so the result is unknown; check the state of the service", errExited)
+	errLost        = errors.New("the agent's operation journal was lost, so this operation may have run " +
 		"partly; check the state of the service; a retry starts it from the beginning")
 )
 
@@ -54,7 +54,7 @@ func (r *Runner) attempt(ctx context.Context, s model.Step, doubt error) (effect
 			return effect{}, doubt
 		}
 		if s.Op.InBackupLane() { // the step may be what killed the agent, so the retry must back off
-			return effect{}, errors.New("the agent exited during this operation")
+			return effect{}, errExited
 		}
 	}
 	if s.Args.Backup != nil {

@@ -330,7 +330,9 @@ func (r *Runner) execute(ctx context.Context, s model.Step, began time.Time, dou
 	}
 	if err != nil {
 		out.Status, out.Reason = model.StatusFailed, failureReason(ctx, err)
-		out.Result.NoRoom = errors.Is(err, dbhooks.ErrNoRoom) && r.replicatedState().Format >= model.FormatInPlace
+		if r.replicatedState().Format >= model.FormatInPlace {
+			out.Result.NoRoom, out.Result.Interrupted = errors.Is(err, dbhooks.ErrNoRoom), errors.Is(err, errExited)
+		}
 		if host := (install.NotReady{}); errors.As(err, &host) {
 			out.Result.Blockers = []string{model.Brief(host.Error())}
 		} else if blocked, ok := errors.AsType[*dbhooks.BlockedError](err); ok {

@@ -32,7 +32,9 @@ func joinMember(tx *txn.Tx, m model.Member) error {
 		return txn.Refuse("%s is leaving (%s)", old.Name, old.Why)
 	case known:
 		m.Want, m.Maintenance, m.Joined, m.Crashed = old.Want, old.Maintenance, old.Joined, old.Crashed
-		m.Unreplicated = old.Unreplicated
+		if m.Unreplicated = old.Unreplicated; old.IsTemporary() {
+			m = m.AsTemporary()
+		}
 		tx.State.Members[m.ID] = m
 		return nil
 	case slices.Contains(tx.State.Departed, m.ID):
@@ -45,6 +47,21 @@ func joinMember(tx *txn.Tx, m model.Member) error {
 		return slices.Contains(m.Keys, n.Key)
 	})
 	tx.Event("member", model.EventMemberJoined, m.ID, 0, false, "%s joined from %s", m.Name, m.Address)
+	return nil
+}
+
+// makeTemporary makes a temporary host of a member that has never been given data.
+func makeTemporary(tx *txn.Tx, id model.NodeID) error {
+	m := tx.State.Members[id]
+	used := slices.ContainsFunc(tx.State.Steps, func(st model.Step) bool { return st.Node == id && st.Service != "" })
+	switch {
+	case tx.State.Format < model.FormatInPlace:
+		return txn.Refuse("an older agent in this cluster does not support temporary hosts")
+	case len(m.Services) != 1 || m.Want != model.WantActive || id == tx.State.Primary.Node || used:
+		return txn.Refuse("%s cannot become a temporary host, because it is not a new node", tx.Name(id))
+	}
+	tx.State.Members[id] = m.AsTemporary()
+	tx.Event("member", model.EventMemberActive, id, 0, false, "%s is a temporary host for the verification of a backup", m.Name)
 	return nil
 }
 

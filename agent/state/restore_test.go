@@ -108,6 +108,26 @@ func TestBackupAndRestoreSafetyRules(t *testing.T) {
 	}
 }
 
+func TestRestoreSurvivesInterruptions(t *testing.T) {
+	t.Parallel()
+	for interrupted, want := range map[bool]int{false: 4, true: model.MaxInterruptions + 4} {
+		s := enforced(t)
+		s.Format = model.FormatInPlace
+		s = apply(t, succeeded(t, apply(t, s, withBackups(s, "/a")), model.OpBackupVerify), ask(model.RequestRestore, nil))
+		attempts := 0
+		for ; s.Restore.Open() && attempts <= want; attempts++ {
+			s = apply(t, s, transitions(change{Kind: model.TransitionPlaceRestore, Node: "id-n2", Slot: "db"}))
+			s = apply(t, s, backupStep(s, model.OpRestoreCopy, "n2", ""))
+			s = apply(t, s, command{Outcomes: []model.Outcome{
+				{Step: s.LastStep, Status: model.StatusFailed, Result: model.Result{Interrupted: interrupted}},
+			}})
+		}
+		if attempts != want {
+			t.Errorf("interrupted: %t; the restore ended after %d attempts, want %d", interrupted, attempts, want)
+		}
+	}
+}
+
 func TestInterruptedVerificationIsCleanedUp(t *testing.T) {
 	t.Parallel()
 	s := promoted(t)

@@ -72,6 +72,8 @@ func checkAllowed(tx *txn.Tx, m model.Member, st model.Step) error {
 		is(model.OpRestartPooler) && tx.State.Format < model.FormatTenantPooler,
 		st.Args.Copy != nil && tx.State.Format < model.FormatInPlace:
 		return txn.Refuse("an older agent in this cluster does not support this operation")
+	case m.IsTemporary() && st.Service != "" && !is(model.OpSwitch):
+		return txn.Refuse("a temporary host runs no database")
 	case st.Overwrites() && !tx.State.MayOverwrite(st.Node):
 		return txn.Refuse("the node's data must not be overwritten while it may have the only replica of a commit")
 	case is(model.OpShutdown) && !tx.State.Shutdown.KeepsStopped():

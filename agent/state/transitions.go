@@ -58,6 +58,8 @@ func applyTransition(tx *txn.Tx, t model.Transition) error {
 		return primary.Commit(tx, t)
 	case model.TransitionWant:
 		return setWant(tx, t)
+	case model.TransitionTemporary:
+		return makeTemporary(tx, t.Node)
 	case model.TransitionForget:
 		forgetHalt(tx, t.Node)
 		return forgetMember(tx, t.Node)

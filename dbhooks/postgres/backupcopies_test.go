@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -93,6 +94,52 @@ func TestManagedBackupOverwritesOwnWritesOnlyWithConsent(t *testing.T) {
 	result, err = c.reclone(stray, model.CopyArgs{InPlace: true, Consent: model.ConsentTo(model.CostLostWrites)})
 	if succeed(t, err); !notes(result, "overwrote") {
 		t.Errorf("got %+v, want the data to be overwritten", result)
+	}
+}
+
+func TestManagedBackupOverwritesUnloggedRowsOnlyWithConsent(t *testing.T) {
+	t.Parallel()
+	for name, consent := range map[string]model.Consent{
+		"lost writes": model.ConsentTo(model.CostLostWrites), "unreplicated data": model.ConsentTo(model.CostUnreplicatedData),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startBackupCluster(t, nil)
+			c.fill()
+			old, restoring := c.primary, c.addReplica()
+			c.backUp(c.primary, true)
+			awaitNextSecond()
+			target := c.insert(1)
+			c.primary.ask("create unlogged table scratch as select 1")
+			c.insert(2)
+			c.prepare()
+			c.restoreCluster(restoring, model.RestoreTarget{Time: target})
+			old.SetReserve(noRoom)
+			result, err := c.reclone(old, model.CopyArgs{InPlace: true, AfterRestore: true, Consent: consent})
+			if succeed(t, err); (result.SetAside == "") != consent.Covers(model.CostUnreplicatedData) {
+				t.Errorf("got %+v", result)
+			}
+			old.SetReserve(0)
+			c.rejoin(old, "1")
+		})
+	}
+}
+
+func TestManagedBackupStoresChangedBlocksByDefault(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.fill()
+	c.primary.ask("vacuum freeze filler")
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	c.primary.ask("update filler set n = 0 where n = 50000")
+	id := c.backUp(c.primary, false)
+	version, err := exec.Command("pgbackrest", "version").Output()
+	succeed(t, err)
+	want := c.primary.ask("select current_setting('server_version_num')::int >= 160000") == "t" && string(version) >= "pgBackRest 2.51"
+	backups := c.catalog().Backups
+	if full, next := backups[0], backups[c.catalog().Index(id)]; (next.Stored < full.Stored/20) != want {
+		t.Errorf("the backups store %s and %s; want only changed blocks in the second: %t", full.Stored.Human(), next.Stored.Human(), want)
 	}
 }
 

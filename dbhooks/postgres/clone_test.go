@@ -198,6 +198,19 @@ func TestFailedCloneExplainsAndCleansUp(t *testing.T) {
 	refused("replication source")
 }
 
+func TestCloneOfThePrimaryHasARateLimit(t *testing.T) {
+	t.Parallel()
+	primary := newInstance(t, server(t), map[string]string{}).bootstrap()
+	n := newInstance(t, primary.cfg.Program, map[string]string{"clone_max_rate": "8MiB"})
+	cloned := make(chan error, 1)
+	go func() {
+		_, err := n.try(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
+		cloned <- err
+	}()
+	defer func() { succeed(t, <-cloned) }()
+	primary.awaitAnswer("1", "select count(*) from pg_stat_activity where query like 'BASE_BACKUP%MAX_RATE 8192%'")
+}
+
 func TestCloneFromAStandby(t *testing.T) {
 	t.Parallel()
 	primary, standby := pair(t, server(t), nil)

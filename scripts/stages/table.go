@@ -345,6 +345,8 @@ var table = []stage{
 		needs: "apt=knot apt=postgresql-client-15"},
 	{name: "provisioned PostgreSQL fills its disks", covers: provisionCode + "ballast|disks", suite: cloudHosts,
 		tests: "FullDisksOfPostgreSQL", needs: "apt=knot"},
+	{name: "provisioned verification", covers: provisionCode + "backups_host|temporary", suite: cloudHosts,
+		tests: "TemporaryHostVerifiesBackups", needs: "apt=knot", env: "FERRYMAN_LAB_MEMORY=3G"},
 	{name: "provisioned Redis fills its disks", covers: provisionCode + "ballast|disks", suite: hosts(1),
 		tests: "FullDisksOfRedis", needs: "apt=knot"},
 	{name: "provisioned versions", covers: provisionCode, suite: cloudHosts, tests: "ProvisionedVersions", needs: "apt=knot"},

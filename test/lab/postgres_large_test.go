@@ -5,6 +5,7 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,7 +23,10 @@ type fullDiskTest struct {
 
 const checksumQuery = "select count(*) || ':' || sum(hashtextextended(big::text, 0)) from big"
 
-var slowCopy = harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}
+var (
+	slowCopy = harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}
+	often    = harness.Wait{Timeout: majorTimeout, Interval: 50 * time.Millisecond}
+)
 
 // TestPostgreSQLRecoversOnFullDisks runs every operation that copies the database, with a power
 // failure in each, and compares all rows.
@@ -41,7 +45,8 @@ func TestPostgreSQLRecoversOnFullDisks(t *testing.T) {
 		scenario{"reinit", s.reinit},
 		scenario{"emptied host", s.emptyHost},
 		scenario{"restore and its undo", s.restoreAndUndo},
-		scenario{"major upgrade", s.upgradeAndRelease},
+		scenario{"major upgrade and its undo", s.upgradeAndUndo},
+		scenario{"major upgrade and the release of its reserve", s.upgradeAndRelease},
 	)
 }
 
@@ -92,16 +97,20 @@ func (s *fullDiskTest) compare(t *testing.T) model.Report {
 	return r
 }
 
+func (s *fullDiskTest) cutPower(t *testing.T, host, while string) {
+	t.Helper()
+	s.lab(t, "kill", host)
+	s.lab(t, "start", host)
+	t.Logf("%s lost its power while %s", host, while)
+}
+
 // cutPowerAt waits until a process matches the pattern on one of the hosts, and restarts that host.
 func (s *fullDiskTest) cutPowerAt(t *testing.T, pattern string, hosts ...string) {
 	t.Helper()
-	often := harness.Wait{Timeout: majorTimeout, Interval: 50 * time.Millisecond}
 	often.Until(t, "a process matches "+pattern, func() error {
 		for _, host := range hosts {
 			if _, err := s.try(host, "pgrep", "-f", pattern); err == nil {
-				s.lab(t, "kill", host)
-				s.lab(t, "start", host)
-				t.Logf("%s lost its power while it ran %s", host, pattern)
+				s.cutPower(t, host, "it ran "+pattern)
 				return nil
 			}
 		}
@@ -181,12 +190,19 @@ func (s *fullDiskTest) restoreAndUndo(t *testing.T) {
 	s.cutPowerAt(t, "pg_rewind", labHosts...)
 	s.rows = undone
 	s.compare(t)
+
+	s.ferryman(t, primary, "restore --yes --no-wait --to "+target)
+	r := s.awaitWith(t, often, "the restore is committed", harness.Holds(func(r model.Report) bool { return r.State.Restore.Committed() }))
+	s.cutPower(t, r.State.NodeName(r.State.Restore.Node), "the restore was in phase "+string(r.State.Restore.Phase))
+	s.rows = restored
+	s.compare(t)
 }
 
-func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
+// awaitUsualSpace waits for the backup and the checkpoints that follow a replacement of the data.
+func (s *fullDiskTest) awaitUsualSpace(t *testing.T) {
 	s.compare(t)
-	s.awaitBackups(t, "a backup follows the restore", func(b *model.BackupState) bool { return hasBackup(b) && b.FullFrom == 0 })
-	// The WAL of the restores goes with the next checkpoints, and no copy may remain.
+	s.awaitBackups(t, "there is a new backup", func(b *model.BackupState) bool { return hasBackup(b) && b.FullFrom == 0 })
+	// The extra WAL goes with the next checkpoints, and no copy may remain.
 	harness.Slow.Until(t, "the disks are as full as before", func() error {
 		s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)), "select pg_switch_wal()", "checkpoint")
 		for _, host := range labHosts {
@@ -196,12 +212,47 @@ func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
 		}
 		return nil
 	})
-	s.runBlock(t, "n1", "ferryman upgrade "+s.next.number()+" --approve 17 2>&1")
-	s.change(t, "update big set pad = 'upgraded' where n = 3")
-	r := s.compare(t)
-	if !r.State.Major.In(model.MajorReversible) {
-		t.Fatalf("the upgrade is in phase %s, without a reserve", r.State.Major.Phase)
+}
+
+func (s *fullDiskTest) upgradeAndUndo(t *testing.T) {
+	s.awaitUsualSpace(t)
+	s.runBlock(t, "n1", "ferryman upgrade "+s.next.number()+" --approve 17 --no-wait 2>&1")
+	r := s.awaitWith(t, often, "the data are being converted", harness.Holds(func(r model.Report) bool {
+		return r.State.Major.In(model.MajorConverting) && isMidway(r)
+	}))
+	s.cutPower(t, harness.PrimaryHost(r), "its data were converted")
+	if r = s.compare(t); !r.State.Major.In(model.MajorReversible) { // writes are back, and another downtime needs a decision
+		s.ferryman(t, "n1", "rollout continue")
+		s.awaitWith(t, slowCopy, "the upgrade is reversible", harness.Holds(func(r model.Report) bool {
+			return r.State.Major.In(model.MajorReversible)
+		}))
 	}
+	s.change(t, "update big set pad = 'upgraded' where n = 3")
+	source := harness.PrimaryHost(s.compare(t))
+
+	s.runBlock(t, "n1", "ferryman rollout undo --major --yes --no-wait 2>&1")
+	s.awaitWith(t, slowCopy, "a replica has the old version, and the former primary has preserved its data", harness.Holds(func(r model.Report) bool {
+		return r.State.Major.In(model.MajorUndone) && len(instanceOn(r, source).SetAside) > 0 &&
+			slices.ContainsFunc(labHosts, func(host string) bool {
+				return instanceOn(r, host).Streaming && instanceOn(r, host).Version == instanceOn(r, harness.PrimaryHost(r)).Version
+			})
+	}))
+	s.runBlock(t, source, "ferryman status || true; ferryman set-aside remove --older-than 0s --yes 2>&1")
+	s.compare(t)
+}
+
+func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
+	s.awaitUsualSpace(t)
+	s.ferryman(t, "n1", "rollout lift postgresql/"+s.next.number())
+	s.awaitWith(t, slowCopy, "the upgrade has been rehearsed", harness.Holds(func(r model.Report) bool {
+		return r.State.Major.In(model.MajorRehearsed, model.MajorReversible)
+	}))
+	if s.currentReport(t).State.Major.In(model.MajorRehearsed) {
+		s.ferryman(t, "n1", "rollout continue")
+	}
+	s.awaitWith(t, slowCopy, "the upgrade is reversible", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorReversible) }))
+	s.change(t, "update big set pad = 'upgraded again' where n = 4")
+	r := s.compare(t)
 	s.runBlock(t, "n1", "ferryman rollout release-reserve --yes 2>&1")
 	s.cutPowerAt(t, "restore:local|pg_basebackup", r.State.NodeName(r.State.Major.Reserve))
 	s.compare(t)

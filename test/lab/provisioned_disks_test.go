@@ -23,27 +23,30 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// createOnSmallDisks runs the commands that create a cluster. Its first hosts have one small file
-// system, /small, for the agent and for the database in /var/lib/DIR.
-func (s *provisionedCluster) createOnSmallDisks(t *testing.T, dir, commands string) {
+// smallDiskUnits is where the hosts' image gets its small disk from, before any server starts.
+const smallDiskUnits = "/run/lab/.template/etc/systemd/system/systemd-tmpfiles-setup.service.d"
+
+// createOnSmallDisks runs the commands that create a cluster. Its hosts have one small file system,
+// /small, for the agent and for the database in /var/lib/DIR.
+func (s *provisionedCluster) createOnSmallDisks(t *testing.T, size, dir, commands string) {
 	t.Helper()
-	const dropIns = "/run/lab/.template/etc/systemd/system/systemd-tmpfiles-setup.service.d" // runs before any server
-	unit := "[Service]\nExecStartPost=sh -ec 'mkdir /small; mount -t tmpfs -o size=900M,mode=755 small /small; cd /var/lib; " +
+	unit := "[Service]\nExecStartPost=sh -ec 'mkdir /small; mount -t tmpfs -o size=" + size + ",mode=755 small /small; cd /var/lib; " +
 		"for d in ferryman " + dir + "; do mkdir -p $$d; cp -a $$d /small; mount --bind /small/$$d $$d; done'\n"
-	if err := errors.Join(os.MkdirAll(dropIns, 0o755), os.WriteFile(dropIns+"/disk.conf", []byte(unit), 0o644)); err != nil {
+	if err := errors.Join(os.MkdirAll(smallDiskUnits, 0o755), os.WriteFile(smallDiskUnits+"/disk.conf", []byte(unit), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	s.setUpServer(t, "/usr/local/bin/provisioner")
 	s.operate(t, strings.TrimSpace(commands)+" --set rollout.bake=1s --set rollout.minHealthy=1s")
-	if err := os.RemoveAll(dropIns); err != nil {
-		t.Fatal(err)
-	}
+	t.Cleanup(func() { _ = os.RemoveAll(smallDiskUnits) })
 }
 
 // outgrowDisks fills the disks, runs fault on all hosts, crashes their agents, and follows the
 // guide. The application keeps calling load until a new host is the primary.
 func (s *provisionedCluster) outgrowDisks(t *testing.T, fault string, load func(context.Context) error) {
 	t.Helper()
+	if err := os.RemoveAll(smallDiskUnits); err != nil { // new hosts are larger
+		t.Fatal(err)
+	}
 	old := s.hosts(t)
 	s.onEach(t, "for i in $(seq 30); do find /small -name '*ballast' -size +127M | grep . && exit; sleep 1; done; df; exit 1", old...)
 	ctx, stop := context.WithCancel(t.Context())
@@ -91,7 +94,7 @@ func (s *provisionedCluster) outgrowDisks(t *testing.T, fault string, load func(
 func TestFullDisksOfPostgreSQL(t *testing.T) {
 	s := newProvisionedCluster(t, "orders")
 	commands := strings.Split(s.guide(t, "Create the cluster")[0], "\n")
-	s.createOnSmallDisks(t, "postgresql", commands[1])
+	s.createOnSmallDisks(t, "900M", "postgresql", commands[1])
 	s.operate(t, commands[2])
 	query, _ := s.application(t)
 	for _, table := range []string{"orders (n int primary key)", "bulk (n int, filler char(1000))"} {
@@ -112,7 +115,7 @@ func TestFullDisksOfPostgreSQL(t *testing.T) {
 
 func TestFullDisksOfRedis(t *testing.T) {
 	s := newProvisionedCluster(t, "cache")
-	s.createOnSmallDisks(t, "redis", s.guide(t, "Redis and NDB Cluster")[0])
+	s.createOnSmallDisks(t, "900M", "redis", s.guide(t, "Redis and NDB Cluster")[0])
 	authorities := x509.NewCertPool()
 	authorities.AppendCertsFromPEM([]byte(s.file(t, "cache-ca.pem")))
 	password := s.file(t, "cache-password")

@@ -187,7 +187,7 @@ func (j *Joiner) mustJoin() bool {
 	if _, leads := j.Group.Raft.Leader(); leads && s.Cluster == "" {
 		return false // bootstrapping
 	}
-	if m, ok := s.Members[j.Self.ID]; !ok || differs(m, j.Self) || !j.Keys.Recorded(s, m) {
+	if m, ok := s.Members[j.Self.ID]; !ok || differs(m.AsDeclared(), j.Self) || !j.Keys.Recorded(s, m) {
 		return true
 	}
 	return raft.LeaderID == "" && time.Since(raft.LastContact) > LeaderlessTimeout

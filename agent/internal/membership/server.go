@@ -127,7 +127,7 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 		}
 	}
 	keysChanged := !slices.Equal(old.Keys, m.Keys) || old.Next != m.Next || old.Foreign != m.Foreign
-	if !exists || differs(old, m) || keysChanged {
+	if !exists || differs(old.AsDeclared(), m) || keysChanged {
 		replaced, err := srv.replaceDead(s, m)
 		if err != nil {
 			return none, err

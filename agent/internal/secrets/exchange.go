@@ -84,7 +84,7 @@ func (e *Exchange) needsNoProof(req rpc.SecretsRequest) bool {
 func (e *Exchange) others() []model.Member {
 	all := slices.SortedFunc(maps.Values(e.State().Members), func(a, b model.Member) int { return strings.Compare(a.Name, b.Name) })
 	return slices.DeleteFunc(all, func(m model.Member) bool {
-		return m.Name == e.Name || m.Witness || len(m.Services) == 0 || m.Lost
+		return m.Name == e.Name || len(m.AsDeclared().Services) == 0 || m.Lost
 	})
 }
 

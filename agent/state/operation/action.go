@@ -44,7 +44,8 @@ var (
 // ChangesClaims reports whether a transition can forbid steps that were allowed before it. Apply
 // runs the transitions of a command first, so such steps must be planned before or after it.
 func ChangesClaims(t model.Transition) bool {
-	return t.Kind == model.TransitionMajor || t.Kind == model.TransitionTurn || t.Kind == model.TransitionShutdown
+	return t.Kind == model.TransitionMajor || t.Kind == model.TransitionTurn || t.Kind == model.TransitionShutdown ||
+		t.Kind == model.TransitionTemporary
 }
 
 // Requests has the action of each request that an operation can exclude.

@@ -55,6 +55,7 @@ func checkReplacement(c *facts.Cluster, a Action) upgrade.Gate {
 func describeLackOfClones(c *facts.Cluster, a Action) string {
 	source, size, needs := a.Node, a.Size, a.Needs
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
+	undoes := c.State.Major.IsReserve(source) && !c.State.Restore.Open() // which may delete the data of replicas
 	for _, n := range c.Serving {
 		in := c.ServiceOn(n).LastKnown()
 		switch d := in.Detail; {
@@ -65,7 +66,7 @@ func describeLackOfClones(c *facts.Cluster, a Action) string {
 			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
 		case needs != "" && in.CheckedNeeds != needs:
 			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data" + upgrade.Detail(in.Reason)
-		case c.FollowsRestoreInPlace(n):
+		case c.FollowsRestoreInPlace(n), undoes && !n.Primary && in.Streaming && c.HasDelta(c.ServiceOn(n)):
 			missing--
 		case in.Room != nil && in.Room.Beside < size:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",

@@ -71,6 +71,9 @@ func New(s model.State, v model.View, now time.Time) *Cluster {
 			InTurn:   s.Turns[id].Drains(),
 			Settings: c.SettingsUnder(s.Primary.Node, id),
 		}
+		if m.IsTemporary() { // its agent may not know yet
+			n.View.Status = n.View.Status.For(m)
+		}
 		for _, svc := range n.View.Status.Services {
 			if len(svc.Traits.Tiers) > 0 { // empty until the engine has reported
 				c.Tiers = svc.Traits.Tiers

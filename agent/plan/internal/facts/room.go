@@ -71,7 +71,7 @@ func (c *Cluster) hasBackupFor(n upgrade.Node) bool {
 }
 
 func (c *Cluster) keepsFailingFromBackup(n upgrade.Node) bool {
-	clones := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpClone, 0)
+	clones := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpClone, 0).WithoutResumed()
 	return len(clones) >= MaxAttempts && !slices.ContainsFunc(clones[len(clones)-MaxAttempts:], func(st model.Step) bool {
 		return st.Args.Copy == nil || !steplog.Failed(&st)
 	})

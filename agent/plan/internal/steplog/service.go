@@ -253,11 +253,24 @@ func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter 
 	return r
 }
 
+// WithoutResumed returns a without its first model.MaxInterruptions interrupted clones from a
+// backup, whose work is not lost.
+func (a Attempts) WithoutResumed() Attempts {
+	resumed := 0
+	return slices.DeleteFunc(slices.Clone(a), func(st model.Step) bool {
+		if st.Args.Copy == nil || st.Open() || !st.Outcome.Result.Interrupted {
+			return false
+		}
+		resumed++
+		return resumed <= model.MaxInterruptions
+	})
+}
+
 // CostlyCloneFailures returns the clones of a service that ran for a minute or more and then
 // failed, since its last successful clone and under the current primary.
 func (l Log) CostlyCloneFailures(node model.NodeID, service string) Attempts {
 	done := l.lastDone(node, service, model.OpClone)
-	return slices.DeleteFunc(l.Attempts(node, service, model.OpClone, 0), func(st model.Step) bool {
+	return slices.DeleteFunc(l.Attempts(node, service, model.OpClone, 0).WithoutResumed(), func(st model.Step) bool {
 		o := st.Outcome
 		return o == nil || o.Status != model.StatusFailed || o.Began.IsZero() || o.Ended.Sub(o.Began) < time.Minute ||
 			done != nil && st.ID < done.ID || st.Since.Before(l.state.Primary.Since)

@@ -205,6 +205,9 @@ func restoreOutcome(tx *txn.Tx, st model.Step, result model.BackupResult) {
 		tx.EnterRestorePhase(model.RestoreReady)
 	case (result.Invalid || result.Damaged) && restoreMayFail(tx):
 		FinishRestore(tx, o.Reason)
+	case o.Result.Interrupted && r.Interruptions < model.MaxInterruptions:
+		r.Interruptions++
+		restartCopy(tx, o.Reason)
 	default:
 		retryRestore(tx, cmp.Or(o.Reason, "the node finished the restore without reporting which backup "+
 			"it restored and up to which position"))
@@ -240,6 +243,12 @@ func retryRestore(tx *txn.Tx, reason string) {
 		FinishRestore(tx, reason)
 		return
 	}
+	restartCopy(tx, reason)
+}
+
+// restartCopy has the leader choose a node for the copy again.
+func restartCopy(tx *txn.Tx, reason string) {
+	r := tx.State.Restore
 	abandonCopy(tx, reason)
 	r.Failed, r.Node, r.Restored, r.Reason = r.Node, "", nil, reason
 	tx.EnterRestorePhase(model.RestorePreparing)

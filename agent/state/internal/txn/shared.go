@@ -62,7 +62,7 @@ func (tx *Tx) OtherMembers(ids []model.NodeID, node model.NodeID) []model.NodeID
 }
 
 func HasService(m model.Member, slot string) bool {
-	return slices.ContainsFunc(m.Services, func(s model.Service) bool { return s.Slot == slot })
+	return slices.ContainsFunc(m.AsDeclared().Services, func(s model.Service) bool { return s.Slot == slot })
 }
 
 // RecordFirstVersion makes the first primary's version the last complete one, which new nodes

@@ -201,7 +201,9 @@ func (j *job) reset(ctx context.Context) error {
 	}
 	runs := strconv.Itoa(goal.Major())
 	program, err := binaries.InRelease(j.Args.Home, runs)
-	if err == nil && j.record.Stage == datadir.UpgradeReserve { // it has only copies of the primary's rows
+	// A reserve and a replica have only copies of the primary's rows.
+	replica := j.Args.Major.Redundant && fsutil.HasAny(j.path, control.StandbySignal) && j.condition.Divergence() == ""
+	if err == nil && (j.record.Stage == datadir.UpgradeReserve || replica) {
 		err = datadir.MarkExpendable(j.path)
 	}
 	if err == nil {

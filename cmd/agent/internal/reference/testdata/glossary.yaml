@@ -337,6 +337,7 @@ result:
   noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.
   position: Replication position after the operation.
   noRoom: Set by the agent if a copy has failed for lack of disk space.
+  interrupted: Set by the agent if it exited during the operation.
   notes: Side effects that an operator should know of, in the past tense. Each becomes an event.
   primaryFirst: The parameters must be applied to the primary before the replicas.
   restartNeeded: The parameters take effect only after a restart.

@@ -63,6 +63,11 @@ func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	if major && old.Digest == next.Digest { // `ferryman plan` describes the upgrade in progress
 		p.Effects = nil
 	}
+	if before.Accepted != nil && (doc.Nodes > old.Document.Nodes || doc.Provisioning.Template != old.Document.Provisioning.Template) {
+		if c := plan.PreviewCopies(r).NewNode; c.Method != "" {
+			p.Effects = append(p.Effects, "each new node restores the newest backup, which "+c.String())
+		}
+	}
 	p.Warnings = append(p.Warnings, majorWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	if !major { // a major upgrade neither restarts the primary in place nor switches over

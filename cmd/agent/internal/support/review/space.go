@@ -62,7 +62,7 @@ func (r *reviewer) reviewSpace() {
 		case model.CopyCheckOnly:
 			r.add("space", "on one node, set database.verify_dir to a directory with room for a copy, and run `ferryman setup`",
 				"%s %s", op.name, op.CopyPlan)
-		case model.CopyBeside, model.CopyInPlace:
+		case model.CopyBeside, model.CopyInPlace, model.CopyOnTemporaryHost:
 		}
 	}
 }
