@@ -288,7 +288,7 @@ var exempt = map[string]string{
 		add-package major-analyze reserve-follow reserve-check reserve-export
 		TransitionKind: end-node-request drop-schedule begin-bootstrap place-restore end-passage part supersede carry-agents
 		history end-hold forget-request raise-format keys end-turn halt-hosts end-pass standby-seeded expire-promotion way-back retire-host slots
-		unreplicated replicate-by-default resume-poolers default-tls no-default-tls role-defaults
+		unreplicated replicate-by-default resume-poolers default-tls no-default-tls role-defaults temporary
 		RequestKind: cancel-reinit cancel-restart cancel-switchover backup full-backup verify-backup list-backups
 		cancel-restore end-turn cancel-turn abort-hosts pause adopt token use-token drop-token admit keys note add-ca certified
 		rotate-ca confirm-ca cluster-key remote-call add-operator revoke-operator rotate-secret holds-secret

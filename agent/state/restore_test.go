@@ -110,7 +110,7 @@ func TestBackupAndRestoreSafetyRules(t *testing.T) {
 
 func TestRestoreSurvivesInterruptions(t *testing.T) {
 	t.Parallel()
-	for interrupted, want := range map[bool]int{false: 4, true: model.MaxInterruptions + 4} {
+	for interrupted, want := range map[bool]int{false: 5, true: model.MaxInterruptions + 5} {
 		s := enforced(t)
 		s.Format = model.FormatInPlace
 		s = apply(t, succeeded(t, apply(t, s, withBackups(s, "/a")), model.OpBackupVerify), ask(model.RequestRestore, nil))
