@@ -34,6 +34,8 @@ const UnloggedRows = "the rows of unlogged tables"
 type CopyRoom struct {
 	// Beside is the space on the file systems of the data, apart from one that holds only WAL.
 	Beside Bytes `json:"beside"`
+	// InPlace is the space for a copy that replaces the node's data, or zero if that is unknown.
+	InPlace Bytes `json:"inPlace,omitempty"`
 	// Scratch is the space in a directory that only verifications use.
 	Scratch Bytes `json:"scratch,omitempty"`
 }

@@ -115,8 +115,8 @@ func Undo(w io.Writer, rep model.Report, o Options) error {
 	rows := [][]text{
 		{{s: "primary"}, {s: fmt.Sprintf("%s will stop, and writes will be blocked until the reserve %s has become "+
 			"the primary", r.name(s.Primary.Node), back.Reserve)}},
-		{{s: "clones"}, {s: fmt.Sprintf("%s will be cloned from %s; the data of %s are preserved on each host, "+
-			"which needs space for both", strings.Join(others, ", "), back.Reserve, goal(m.To))}},
+		{{s: "clones"}, {s: fmt.Sprintf("%s will be cloned from %s; the data of %s are preserved on each host; "+
+			"without space for both, a replica gives them up, and the primary waits until you remove them", strings.Join(others, ", "), back.Reserve, goal(m.To))}},
 	}
 	if s.Accepted != nil && s.Accepted.Document.Database.Guarantees() > 0 {
 		rows = append(rows, []text{{"commits", amber}, {s: "durability is required, so commits will wait until " +

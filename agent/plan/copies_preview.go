@@ -45,13 +45,19 @@ func PreviewCopies(r model.Report) (preview CopyPreview) {
 		svc := c.ServiceOn(n)
 		able = append(able, slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s model.ServiceStatus) bool { return s.Backups == nil })...)
 		method := model.CopyBeside
-		if c.LacksRoomForClone(n) {
+		if !facts.FitsInPlace(svc, size) {
+			method = model.CopyImpossible
+		} else if c.LacksRoomForClone(n) {
 			method = model.CopyInPlace
 		} else if !facts.Fits(svc, size) && svc.LastKnown().Initialised {
 			method = model.CopyImpossible
 		}
 		if !n.Primary && c.State.Topology == nil && svc.Slot != "" {
-			preview.Clones[n.ID()] = copyPlan(b, method, size, facts.RoomOf(svc))
+			room := facts.RoomOf(svc)
+			if !svc.LastKnown().Initialised { // a partial copy is reused or removed
+				room = nil
+			}
+			preview.Clones[n.ID()] = copyPlan(b, method, size, room)
 		}
 	}
 	if len(able) > 0 {

@@ -54,7 +54,14 @@ func (r restore) place(workers []backupWorker) (placement, *model.Wait) {
 	}
 	why := "the primary's data are never overwritten; add a replica"
 	for _, w := range slices.DeleteFunc(slices.Clone(workers), func(w backupWorker) bool { return w.Primary }) {
-		if c.IsOnlyConfirmer(w.Node) && !r.Consent.Covers(model.CostLostWrites) {
+		if !facts.FitsInPlace(w.Service, size) {
+			why = w.Name() + " has space for only " + facts.RoomOf(w.Service).InPlace.Human() + " even without its old data"
+			if len(w.Service.LastKnown().SetAside) > 0 {
+				why += "; `ferryman set-aside` there lists preserved data"
+			}
+		} else if c.State.IsSuperseded(w.ID()) && facts.PrimaryHealthy(c) && !r.Consent.Covers(model.CostLostWrites) {
+			why = w.Name() + " still has the writes that the last restore has undone; wait until it is a replica"
+		} else if c.IsOnlyConfirmer(w.Node) && !r.Consent.Covers(model.CostLostWrites) {
 			why = "no replica but " + w.Name() + " has all commits; repeat the restore, which asks for consent"
 		} else if why = r.whyNotStopped(w.ID(), w.Service.Slot); why == "" {
 			return placement{w, true}, nil

@@ -32,8 +32,7 @@ type RestorePreview struct {
 	NeedsEmpty bool
 	// Obstacle is why the copy could not replace the cluster's data now, or "".
 	Obstacle string
-	// SpaceWarning names the synchronous replicas whose disks may be too small for a clone, or is
-	// "".
+	// SpaceWarning names the nodes whose disks may be too small for the restored data, or is "".
 	SpaceWarning string
 	// Found describes where in the archive the target lies, if the target NeedsSearch. It is filled
 	// in by a caller that can read the repository.

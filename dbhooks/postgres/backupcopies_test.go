@@ -176,6 +176,53 @@ func TestManagedBackupRestoreRewindsTheOtherNodes(t *testing.T) {
 	}
 }
 
+// No check of the repository follows a promotion during a restore.
+func TestManagedBackupKeepsWritesOfAPrimaryPromotedDuringARestore(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.fill()
+	restoring, promoted := c.addReplica(), c.addReplica()
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	target := c.insert(1)
+	c.insert(2)
+	c.prepare()
+	c.failOver(promoted)
+	last := c.insert(3)
+	c.insert(4)
+	c.restoreCluster(restoring, model.RestoreTarget{Time: target})
+	if result, err := c.reclone(promoted, model.CopyArgs{InPlace: true, AfterRestore: true}); err != nil || !notes(result, "rewound") {
+		t.Errorf("got %+v, %v; want a rewind", result, err)
+	}
+	c.rejoin(promoted, "1")
+	c.restores(model.RestoreTarget{Time: last}, "1 2 3")
+	c.restores(model.RestoreTarget{Time: target}, "1")
+}
+
+func TestManagedBackupOverwritesAReplicaWhoseDiskIsFull(t *testing.T) {
+	t.Parallel()
+	if server(t); !canMount(t) {
+		return
+	}
+	c := startBackupCluster(t, nil)
+	c.fill()
+	replica := newInstance(t, server(t), nil)
+	disk := filepath.Dir(replica.cfg.Dir)
+	succeed(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=500m"))
+	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
+	c.configure(replica).rejoins(model.OpClone, c.primary, c.epoch)
+	c.backUp(c.primary, true)
+	c.insert(1)
+	replica.awaitAnswer("1", allRows)
+	var space syscall.Statfs_t
+	succeed(t, syscall.Statfs(disk, &space))
+	succeed(t, os.WriteFile(replica.inData("pg_wal/backlog"), make([]byte, int64(space.Bavail)*space.Bsize-10<<20), 0o600))
+	if result, err := c.reclone(replica, model.CopyArgs{InPlace: true}); err != nil || !notes(result, "overwrote") {
+		t.Fatalf("got %+v, %v; want the data to be overwritten", result, err)
+	}
+	c.rejoin(replica, "1")
+}
+
 func TestManagedBackupIsRestoredInPlace(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)

@@ -46,6 +46,7 @@ func (e *Engine) ProbeDisk() {
 	u, upgradeErr := e.data.LoadUpgrade()
 	data, err := e.data.Path()
 	if err == nil {
+		defer e.data.MeasureSize(data)
 		defer e.cloneCheck.Run(data, time.Now()) // last, so that a hung disk is still reported
 	}
 	if cmp.Or(stateErr, upgradeErr, err) != nil || st.Epoch == 0 || u.Holds() || u.Stage == datadir.UpgradeReserve {

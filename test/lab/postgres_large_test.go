@@ -214,6 +214,19 @@ func (s *fullDiskTest) awaitUsualSpace(t *testing.T) {
 	})
 }
 
+// continueUpgrade gives the approvals that the upgrade asks for, until it is reversible.
+func (s *fullDiskTest) continueUpgrade(t *testing.T) {
+	var answered time.Time
+	s.awaitWith(t, slowCopy, "the upgrade is reversible", harness.Holds(func(r model.Report) bool {
+		m := r.State.Major
+		if (m.In(model.MajorFailed) || m.In(model.MajorRehearsed) && m.Approved.IsZero()) && !m.Since.Equal(answered) {
+			answered = m.Since
+			s.ferryman(t, "n1", "rollout continue")
+		}
+		return m.In(model.MajorReversible)
+	}))
+}
+
 func (s *fullDiskTest) upgradeAndUndo(t *testing.T) {
 	s.awaitUsualSpace(t)
 	s.runBlock(t, "n1", "ferryman upgrade "+s.next.number()+" --approve 17 --no-wait 2>&1")
@@ -221,12 +234,8 @@ func (s *fullDiskTest) upgradeAndUndo(t *testing.T) {
 		return r.State.Major.In(model.MajorConverting) && isMidway(r)
 	}))
 	s.cutPower(t, harness.PrimaryHost(r), "its data were converted")
-	if r = s.compare(t); !r.State.Major.In(model.MajorReversible) { // writes are back, and another downtime needs a decision
-		s.ferryman(t, "n1", "rollout continue")
-		s.awaitWith(t, slowCopy, "the upgrade is reversible", harness.Holds(func(r model.Report) bool {
-			return r.State.Major.In(model.MajorReversible)
-		}))
-	}
+	s.compare(t) // writes are back, and another downtime needs a decision
+	s.continueUpgrade(t)
 	s.change(t, "update big set pad = 'upgraded' where n = 3")
 	source := harness.PrimaryHost(s.compare(t))
 
@@ -237,20 +246,14 @@ func (s *fullDiskTest) upgradeAndUndo(t *testing.T) {
 				return instanceOn(r, host).Streaming && instanceOn(r, host).Version == instanceOn(r, harness.PrimaryHost(r)).Version
 			})
 	}))
-	s.runBlock(t, source, "ferryman status || true; ferryman set-aside remove --older-than 0s --yes 2>&1")
+	s.runBlock(t, source, "ferryman status || true; ferryman set-aside remove --older-than 0s 2>&1")
 	s.compare(t)
 }
 
 func (s *fullDiskTest) upgradeAndRelease(t *testing.T) {
 	s.awaitUsualSpace(t)
 	s.ferryman(t, "n1", "rollout lift postgresql/"+s.next.number())
-	s.awaitWith(t, slowCopy, "the upgrade has been rehearsed", harness.Holds(func(r model.Report) bool {
-		return r.State.Major.In(model.MajorRehearsed, model.MajorReversible)
-	}))
-	if s.currentReport(t).State.Major.In(model.MajorRehearsed) {
-		s.ferryman(t, "n1", "rollout continue")
-	}
-	s.awaitWith(t, slowCopy, "the upgrade is reversible", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorReversible) }))
+	s.continueUpgrade(t)
 	s.change(t, "update big set pad = 'upgraded again' where n = 4")
 	r := s.compare(t)
 	s.runBlock(t, "n1", "ferryman rollout release-reserve --yes 2>&1")

@@ -34,7 +34,7 @@ func checkNodeRequest(t *trial) error {
 				t.cost(harm.Cost, "%s", harm.Reason)
 			}
 		}
-		if n, _ := t.c.Node(m.ID); t.c.LacksRoomForClone(n) && t.c.ServiceOn(n).LastKnown().Diverged {
+		if n, _ := t.c.Node(m.ID); t.c.LacksRoomForClone(n) && t.c.MayHaveOwnWrites(n) {
 			t.cost(model.CostLostWrites, "%s has no room for a second copy, so its data are overwritten, although they "+
 				"may have writes that the primary lacks", m.Name)
 		} else if t.c.LacksRoomForClone(n) && !t.c.State.IsSuperseded(m.ID) {

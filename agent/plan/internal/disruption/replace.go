@@ -66,7 +66,9 @@ func describeLackOfClones(c *facts.Cluster, a Action) string {
 			causes += "; " + n.Name() + " cannot be re-cloned (" + in.CannotClone + ")"
 		case needs != "" && in.CheckedNeeds != needs:
 			causes += "; " + n.Name() + " has not yet checked that it can hold the restored data" + upgrade.Detail(in.Reason)
-		case c.FollowsRestoreInPlace(n), undoes && !n.Primary && in.Streaming && c.HasDelta(c.ServiceOn(n)):
+		case !facts.FitsInPlace(c.ServiceOn(n), size):
+			causes += fmt.Sprintf("; %s needs %s, but has space for %s even without its old data", n.Name(), size.Human(), in.Room.InPlace.Human())
+		case c.FollowsRestoreInPlace(n, size), undoes && !n.Primary && in.Streaming && c.HasDelta(c.ServiceOn(n)):
 			missing--
 		case in.Room != nil && in.Room.Beside < size:
 			causes += fmt.Sprintf("; %s needs %s beside its old data, but has space for %s",
@@ -96,16 +98,24 @@ func holdsOnlyWAL(c *facts.Cluster, d *model.Disk) bool {
 	return false
 }
 
-// DescribeSmallDisks returns a warning about the synchronous replicas that describeLackOfClones
-// counts although their disk is smaller than size, or "". It may compress, or be one of several.
+// DescribeSmallDisks returns a warning about the nodes that cannot hold data of the given size, or
+// else about the synchronous replicas that describeLackOfClones counts although their disk is
+// smaller, or "". Such a disk may compress, or be one of several.
 func DescribeSmallDisks(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
-	var disks []string
+	var disks, tooSmall []string
 	for _, n := range c.Serving {
 		in := c.ServiceOn(n).LastKnown()
+		if n.ID() != source && !facts.FitsInPlace(c.ServiceOn(n), size) {
+			tooSmall = append(tooSmall, n.Name()+" has space for "+in.Room.InPlace.Human())
+		}
 		if d := in.Detail; n.ID() != source && n.Settings.Synchronous() && d != nil && in.Room == nil && d.Disk != nil &&
 			d.Disk.Size < size && !holdsOnlyWAL(c, d.Disk) {
 			disks = append(disks, n.Name()+" has "+d.Disk.Size.Human())
 		}
+	}
+	if len(tooSmall) > 0 {
+		return fmt.Sprintf("the restored data of %s do not fit on every node even in place of its old data (%s); such a node "+
+			"is no replica until you free disk space", size.Human(), strings.Join(tooSmall, ", "))
 	}
 	if len(disks) == 0 || c.State.Accepted == nil || c.State.Accepted.Document.Database.Guarantees() == 0 {
 		return ""

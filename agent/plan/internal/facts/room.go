@@ -3,8 +3,10 @@ package facts
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/agent/state/ancestry"
 	"ferryman/model"
 	"ferryman/upgrade"
 )
@@ -25,6 +27,12 @@ func Fits(svc model.ServiceStatus, size model.Bytes) bool {
 	return room == nil || size <= room.Beside
 }
 
+// FitsInPlace is like Fits for a copy that replaces the data of svc.
+func FitsInPlace(svc model.ServiceStatus, size model.Bytes) bool {
+	room := RoomOf(svc)
+	return room == nil || room.InPlace == 0 || size <= room.InPlace
+}
+
 // FitsVerification is like Fits for a verification, which can also use a scratch directory.
 func FitsVerification(svc model.ServiceStatus, size model.Bytes) bool {
 	return Fits(svc, size) || size <= RoomOf(svc).Scratch
@@ -38,7 +46,16 @@ func (c *Cluster) HasDelta(svc model.ServiceStatus) bool {
 // ClonesFromBackup reports whether a clone of n may read the first repository. One that fails its
 // checks would only delay a clone that can do without it.
 func (c *Cluster) ClonesFromBackup(n upgrade.Node) bool {
-	return c.hasBackupFor(n) && (c.readsRepository(n) && !c.keepsFailingFromBackup(n) || !c.cloneFits(n))
+	return c.hasBackupFor(n) && (c.readsRepository(n) && !c.keepsFailingFromBackup(n) || !c.cloneFits(n) && !c.abandonsCopy(n))
+}
+
+// abandonsCopy reports whether a base backup should replace the partial copy on n. That is once its
+// continuation has been failing for as long as a new copy would take, and at least a minute.
+func (c *Cluster) abandonsCopy(n upgrade.Node) bool {
+	svc, b := c.ServiceOn(n), c.State.Backups
+	size, failing := b.Catalog.Newest().Size, c.failuresFromBackup(n)
+	return !svc.LastKnown().Initialised && FitsInPlace(svc, size) && len(failing) >= MaxAttempts &&
+		failing.Last().Outcome.Ended.Sub(failing[0].Outcome.Ended) >= max(time.Minute, b.CopyTime(size))
 }
 
 // LacksRoomForClone reports whether a clone of n would have to overwrite its data.
@@ -46,10 +63,12 @@ func (c *Cluster) LacksRoomForClone(n upgrade.Node) bool {
 	return !n.Primary && c.hasBackupFor(n) && c.ServiceOn(n).LastKnown().Initialised && !c.cloneFits(n)
 }
 
-// FollowsRestoreInPlace reports whether n can get restored data without room for a second copy.
-func (c *Cluster) FollowsRestoreInPlace(n upgrade.Node) bool {
+// FollowsRestoreInPlace reports whether n can get restored data of the given size without room for
+// a second copy.
+func (c *Cluster) FollowsRestoreInPlace(n upgrade.Node, size model.Bytes) bool {
 	r := c.State.Restore
-	return r.Open() && c.hasBackupFor(n) && c.readsRepository(n) && (UnloggedRows(c.ServiceOn(n)) == "" || r.Consent.Covers(model.CostUnreplicatedData))
+	return r.Open() && c.hasBackupFor(n) && c.readsRepository(n) && FitsInPlace(c.ServiceOn(n), size) &&
+		(UnloggedRows(c.ServiceOn(n)) == "" || r.Consent.Covers(model.CostUnreplicatedData))
 }
 
 // UnloggedRows names the rows on a primary that no backup has, or returns "".
@@ -71,10 +90,17 @@ func (c *Cluster) hasBackupFor(n upgrade.Node) bool {
 }
 
 func (c *Cluster) keepsFailingFromBackup(n upgrade.Node) bool {
+	return len(c.failuresFromBackup(n)) >= MaxAttempts
+}
+
+// failuresFromBackup returns the clones of n from a backup that have failed in a row.
+func (c *Cluster) failuresFromBackup(n upgrade.Node) steplog.Attempts {
 	clones := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpClone, 0).WithoutResumed()
-	return len(clones) >= MaxAttempts && !slices.ContainsFunc(clones[len(clones)-MaxAttempts:], func(st model.Step) bool {
-		return st.Args.Copy == nil || !steplog.Failed(&st)
-	})
+	first := len(clones)
+	for first > 0 && clones[first-1].Args.Copy != nil && steplog.Failed(&clones[first-1]) {
+		first--
+	}
+	return clones[first:]
 }
 
 func (c *Cluster) cloneFits(n upgrade.Node) bool {
@@ -146,4 +172,11 @@ func (c *Cluster) WhyNotOverwritten(n upgrade.Node) string {
 func (c *Cluster) IsOnlyConfirmer(n upgrade.Node) bool {
 	others := Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && o.Settings.Synchronous() })
 	return c.Durability == model.DurabilityRequired && others < c.Confirms && !slices.Contains(c.State.Asynchronous, n.ID())
+}
+
+// MayHaveOwnWrites reports whether the replica n cannot follow the primary, and is not known to be
+// merely too far behind.
+func (c *Cluster) MayHaveOwnWrites(n upgrade.Node) bool {
+	in, primary := c.ServiceOn(n).LastKnown(), c.PrimaryService()
+	return in.Diverged && (in.History == "" || !c.Copies.Compare(ancestry.Of(primary.LastKnown(), primary.Traits), ancestry.At(in.Place())).Contains())
 }

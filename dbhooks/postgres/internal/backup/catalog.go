@@ -355,7 +355,7 @@ func (j *Job) summarize(ctx context.Context, s Span, segment uint64) (wal.Segmen
 
 // fetchSegment copies an archived segment into a new directory, which the caller removes.
 func (j *Job) fetchSegment(ctx context.Context, a *walArchive, name string) (dir string, err error) {
-	if dir, err = os.MkdirTemp(j.Tool.Dir, "wal"); err != nil {
+	if dir, err = j.newSegmentDir(); err != nil {
 		return "", err
 	}
 	if err := j.Tool.Archive(a.Database).Fetch(ctx, name, filepath.Join(dir, name)); err != nil {

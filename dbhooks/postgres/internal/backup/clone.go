@@ -125,13 +125,20 @@ func (c *RestoredCopy) DownloadClone(ctx context.Context, to datadir.Volumes) er
 // may be shorter, and would then hide the rest.
 func (m *Manager) KeepWAL(ctx context.Context, own wal.Lineage, damaged []string) error {
 	return m.RunForRepair(ctx, damaged, func(ctx context.Context, j *Job) error {
+		st, err := m.data.LoadState()
+		if err == nil {
+			err = j.recordUndoneTimeline(ctx, own, st.FollowsRemote())
+		}
+		if err != nil {
+			return err
+		}
 		walDir := filepath.Join(j.data, wal.DirName)
 		s, reaches, err := j.spanOf(ctx, own, walDir)
 		if err != nil || reaches {
 			return err
 		}
-		if st, err := m.data.LoadState(); err != nil || st.FollowsRemote() { // it only reads the repository
-			return cmp.Or(err, fmt.Errorf("their WAL ends at %s, but that in the repository at LSN %s", own.Position, s.LastRecord))
+		if st.FollowsRemote() { // it only reads the repository
+			return fmt.Errorf("their WAL ends at %s, but that in the repository at LSN %s", own.Position, s.LastRecord)
 		}
 		if err := j.requireOwnership(ctx); err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/internal/host/hostfs"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -105,6 +106,17 @@ func (m *Manager) newJobDir() (string, error) {
 		}
 	}
 	return os.MkdirTemp(jobs, strconv.Itoa(os.Getpid())+"-")
+}
+
+// newSegmentDir creates a directory for a few WAL segments. If the database's disk is full, it is
+// on another one, because a node reads the archive before it can give up its data to make room.
+func (j *Job) newSegmentDir() (string, error) {
+	for _, dir := range []string{j.Tool.Dir, os.TempDir(), "/dev/shm"} {
+		if free, _, err := hostfs.Space(dir); err == nil && free >= 2*datadir.MinCloneWAL && fsutil.MayWrite(dir) {
+			return os.MkdirTemp(dir, "ferryman-wal")
+		}
+	}
+	return os.MkdirTemp(j.Tool.Dir, "ferryman-wal")
 }
 
 // begin starts reporting the progress of a task. total is zero if it is unknown.

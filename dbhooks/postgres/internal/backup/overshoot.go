@@ -64,7 +64,7 @@ func (c *RestoredCopy) checkUnfinishedDrops(ctx context.Context, client *session
 // lastCommitBefore returns the LSN that follows the last commit before end. It may return 0 if that
 // commit is part of the backup.
 func (c *RestoredCopy) lastCommitBefore(ctx context.Context, end wal.LSN) (commit wal.LSN, err error) {
-	dir, err := os.MkdirTemp(c.Tool.Dir, "wal")
+	dir, err := c.newSegmentDir()
 	if err != nil {
 		return 0, err
 	}

@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
+	"ferryman/internal/wait"
 	"ferryman/model"
 )
 
@@ -156,6 +158,38 @@ func (o Owner) with(t OwnedTimeline) Owner {
 		o.Timelines[i] = t
 	}
 	return o
+}
+
+// successorPatience is how long a restored primary may take to record its timeline.
+const successorPatience = 30 * time.Second
+
+// recordUndoneTimeline makes sure that the owner record has the timeline of own, which a restore
+// has left. A primary that was promoted during the restore has not recorded it, and the catalog
+// would then ignore its WAL. It first waits for the restored primary's entry, because the record
+// has no lock.
+func (j *Job) recordUndoneTimeline(ctx context.Context, own wal.Lineage, readOnly bool) error {
+	for deadline := time.Now().Add(successorPatience); ; {
+		o, err := j.manager.ReadOwner(ctx, j.Repository)
+		if err != nil {
+			return err
+		}
+		next := slices.IndexFunc(o.Timelines, func(t OwnedTimeline) bool { return t.System == own.System && t.Timeline >= own.Timeline })
+		switch {
+		case slices.ContainsFunc(o.Timelines, func(t OwnedTimeline) bool { return t.System == own.System && t.Timeline == own.Timeline }):
+			return nil
+		case next >= 0 && readOnly: // the catalog has it only as an ancestor, which is enough
+			return nil
+		case next >= 0:
+			promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, own.Timeline)) // without it, only times are less exact
+			undone := OwnedTimeline{System: own.System, Timeline: own.Timeline, Since: promoted.UTC(), Origin: originOf(own.Ancestors)}
+			if err := checkOwner(j.BackupJob, o); err != nil {
+				return err
+			}
+			return j.manager.claim(ctx, j.Repository, o, false, slices.Insert(slices.Clone(o.Timelines), next, undone))
+		case time.Now().After(deadline) || !wait.Sleep(ctx, time.Second/4):
+			return cmp.Or(context.Cause(ctx), fmt.Errorf("the repository has no record of timeline %d or a later one yet", own.Timeline))
+		}
+	}
 }
 
 // claim replaces the record o with one that has this cluster as the owner, and the given timelines.

@@ -70,7 +70,7 @@ func (r *markReader) backward(ctx context.Context, s Span, first, last wal.LSN, 
 }
 
 func (r *markReader) readSegment(ctx context.Context, s Span, segment uint64, last wal.LSN) (marks []wal.Mark, err error) {
-	dir, err := os.MkdirTemp(r.Tool.Dir, "wal")
+	dir, err := r.newSegmentDir()
 	if err != nil {
 		return nil, err
 	}

@@ -32,6 +32,7 @@ type Dir struct {
 	walEnd  walEndCache
 	// deltaSeen is when RemoveAbandonedDelta first found the current DeltaDirs.
 	deltaSeen time.Time
+	size      locked.Value[measuredSize]
 
 	resolved  locked.Value[string] // cached by Path
 	preserved files.PreservedCache

@@ -2,9 +2,11 @@ package datadir
 
 import (
 	"fmt"
+	"math"
 	"path/filepath"
 	"slices"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -156,12 +158,35 @@ func (d *Dir) CopyRoom(data string) *model.CopyRoom {
 	if !known {
 		return nil
 	}
-	room := &model.CopyRoom{Beside: max(0, beside)}
+	room := &model.CopyRoom{Beside: max(0, beside), InPlace: d.size.Load().inPlace}
 	if dir := d.cfg.Extra[conf.OptionVerifyDir]; dir != "" && unix.Access(dir, unix.W_OK) == nil {
 		scratch, _ := d.RoomIn([]string{dir}, true) // if that is unknown, a verification finds out
 		room.Scratch = max(0, scratch)
 	}
 	return room
+}
+
+// measuredSize is the last result of MeasureSize.
+type measuredSize struct {
+	inPlace model.Bytes
+	next    time.Time
+}
+
+// MeasureSize updates model.CopyRoom.InPlace when that is due. It lists every file, so it spends at
+// most a two-hundredth of the time on that.
+func (d *Dir) MeasureSize(data string) {
+	began := time.Now()
+	if began.Before(d.size.Load().next) {
+		return
+	}
+	var inPlace model.Bytes
+	if own, _, err := d.KnownVolumes(data); err == nil {
+		// Rounding keeps the status from changing with every write.
+		if room, fits := d.Fits(own, slices.Concat(own.Database(), own.Spare(DeltaSuffix)), math.MaxInt64, false); !fits {
+			inPlace = max(1, room&^(1<<20-1))
+		}
+	}
+	d.size.Store(measuredSize{inPlace, time.Now().Add(max(5*time.Second, 200*time.Since(began)))})
 }
 
 // RoomIn returns how large a copy could be on the file systems of dirs together, apart from its

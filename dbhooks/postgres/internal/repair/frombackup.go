@@ -45,12 +45,7 @@ var ErrNoBackup = errors.New("no backup is suitable")
 
 // mayMakeRoom reports whether a clone that does not fit as things are could still succeed.
 func (c *Clone) mayMakeRoom(data string) bool {
-	return c.Args != nil || len(c.data.DeltaDirs(data)) > 0 && !c.hasRepository()
-}
-
-func (c *Clone) hasRepository() bool {
-	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
-	return err != nil || cluster.Backups != nil
+	return c.Args != nil || len(c.data.DeltaDirs(data)) > 0
 }
 
 // copyBackup restores the copy from the repository, continuing an interrupted one. If it returns

@@ -158,6 +158,12 @@ func (c *Clone) RewindAfterRestore(ctx context.Context, data string) (rewound bo
 	if err != nil || copied+model.Bytes(own.LSN-fork) >= c.Needs.size() {
 		return false, err
 	}
+	// A dropped table comes back, and a rewind that fills the disk leaves unusable data.
+	if here, err := datadir.VolumesOf(data); err != nil {
+		return false, nil
+	} else if _, fits := c.data.Fits(here, here.Database(), c.Needs.size(), false); !fits {
+		return false, nil
+	}
 	if own, err = c.proveExpendable(ctx, data); err != nil {
 		if refusal, ok := errors.AsType[*notExpendable](err); ok {
 			report.Note(ctx, "did not rewind the data, because %s", refusal.why)

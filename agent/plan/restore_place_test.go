@@ -1,0 +1,35 @@
+package plan_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"ferryman/agent/plan"
+	"ferryman/model"
+)
+
+func TestRestoreWithoutRoomChoosesItsNode(t *testing.T) {
+	t.Parallel()
+	small := func(in *instance) { in.Room.InPlace = 1 << 29 }
+	superseded := withoutRoom()
+	superseded.s.Superseded = []model.NodeID{"n2"}
+	required := withoutRoom().document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired })
+	for name, tt := range map[string]struct {
+		in   *sit
+		want string
+	}{
+		"the first replica":                    {withoutRoom(), "node n2"},
+		"not one that is too small":            {withoutRoom().instance("n2", small), "node n3"},
+		"which gets a warning":                 {withoutRoom().instance("n2", small), "n2 has space for 512 MiB"},
+		"none if all are too small":            {withoutRoom().instance("n2", small).instance("n3", small), "even without its old data"},
+		"not one that an earlier one has left": {superseded, "node n3"},
+		"commits must not be left to wait":     {required.instance("n1", small).instance("n2", small), "commits would then lack"},
+	} {
+		tt.in.s.Backups.Listed, tt.in.s.Restore = t0, &model.Restore{Phase: model.RestorePreparing}
+		p, err := plan.PreviewRestore(model.Report{Time: t0, State: tt.in.s, View: tt.in.v})
+		if got := fmt.Sprintln("node", p.Node, p.Obstacle, p.SpaceWarning, err); !strings.Contains(got, tt.want) {
+			t.Errorf("%s: got %s; want %q", name, got, tt.want)
+		}
+	}
+}
