@@ -168,6 +168,7 @@ func checkRestore(t *trial) error {
 // addOnlyConfirmer adds the cost of overwriting the replica n while no other has every commit.
 func (t *trial) addOnlyConfirmer(n upgrade.Node) {
 	if t.c.IsOnlyConfirmer(n) {
+		t.cost(model.CostBlockedCommits, "commits will wait until %s has its data again", n.Name())
 		t.cost(model.CostLostWrites, "%s has no room for a second copy, so its data are overwritten; no other replica "+
 			"has all commits, so some can be lost if the primary fails meanwhile", n.Name())
 	}

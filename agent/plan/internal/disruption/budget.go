@@ -207,7 +207,7 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 		}
 	}
 	switch svc, _ := n.View.Status.Service(n.Slot); {
-	case need == 0:
+	case need == 0, purpose == Request && c.MayBlockCommitsFor(n):
 	case primary.LastKnown().Unobservable != "" && (n.Primary || svc.LastKnown().Streaming):
 		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown").
 			With(remedy.Repair(c.PrimaryName(), "restore its agent's access to the server"))

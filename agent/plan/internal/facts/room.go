@@ -180,3 +180,15 @@ func (c *Cluster) MayHaveOwnWrites(n upgrade.Node) bool {
 	in, primary := c.ServiceOn(n).LastKnown(), c.PrimaryService()
 	return in.Diverged && (in.History == "" || !c.Copies.Compare(ancestry.Of(primary.LastKnown(), primary.Traits), ancestry.At(in.Place())).Contains())
 }
+
+// MayBlockCommitsFor reports whether an operator has accepted that commits wait while the only
+// replica n is overwritten.
+func (c *Cluster) MayBlockCommitsFor(n upgrade.Node) bool {
+	var consent model.Consent
+	if r := c.State.Restore; r.In(model.RestorePreparing) || r.IsOverwriting(n.ID()) {
+		consent = r.Consent
+	} else if c.LacksRoomForClone(n) {
+		consent = c.State.OverwriteConsent(n.ID())
+	}
+	return !n.Primary && c.IsOnlyConfirmer(n) && consent.Covers(model.CostBlockedCommits)
+}

@@ -240,6 +240,10 @@ func CheckNotSuperseded(tx *txn.Tx, id model.NodeID) error {
 // ClearSuperseded removes a node from State.Superseded once st has replaced its data.
 func ClearSuperseded(tx *txn.Tx, st model.Step) {
 	if st.Op == model.OpClone && st.Args.Force && st.Outcome.Done() {
+		// The node may have archived undone writes, which the catalog must show for an undo.
+		if b := tx.State.Backups; b != nil && tx.State.Format >= model.FormatInPlace && tx.State.SupersededByRestore && tx.State.IsSuperseded(st.Node) {
+			b.Prepare.Requested = tx.State.LastStep + 1
+		}
 		tx.State.Superseded = tx.OtherMembers(tx.State.Superseded, st.Node)
 	}
 }

@@ -95,7 +95,7 @@ func (c *Clone) proveExpendable(ctx context.Context, data string) (wal.Lineage, 
 	}
 	own, why := c.data.Inspect(data)
 	needsConsent := func(cost model.CostKind, format string, args ...any) error {
-		remedy := fmt.Sprintf("run `ferryman reinit NODE` or repeat the restore with `--accept %s`", c.Args.Consent.With(cost))
+		remedy := fmt.Sprintf("run `ferryman reinit NODE --accept %s`, or repeat the restore with that option", c.Args.Consent.With(cost))
 		if c.State.FollowsRemote() { // a standby cluster has neither
 			remedy = "stop the database and empty " + data
 		}
