@@ -57,7 +57,7 @@ func (r restore) place(workers []backupWorker) (placement, *model.Wait) {
 		if !facts.FitsInPlace(w.Service, size) {
 			why = w.Name() + " has space for only " + facts.RoomOf(w.Service).InPlace.Human() + " even without its old data"
 			if len(w.Service.LastKnown().SetAside) > 0 {
-				why += "; `ferryman set-aside` there lists preserved data"
+				why += ", because it also has preserved data"
 			}
 		} else if c.State.IsSuperseded(w.ID()) && facts.PrimaryHealthy(c) && !r.Consent.Covers(model.CostLostWrites) {
 			why = w.Name() + " still has the writes that the last restore has undone; wait until it is a replica"
