@@ -59,6 +59,8 @@ func (r restore) place(workers []backupWorker) (placement, *model.Wait) {
 			if len(w.Service.LastKnown().SetAside) > 0 {
 				why += ", because it also has preserved data"
 			}
+		} else if gate := disruption.Preview(c, disruption.Action{Kind: disruption.Replace, Node: w.ID(), Size: size}); !gate.Open() {
+			why = gate.Reason // the replica would be given up for a copy that cannot be used
 		} else if c.State.IsSuperseded(w.ID()) && facts.PrimaryHealthy(c) && !r.Consent.Covers(model.CostLostWrites) {
 			why = w.Name() + " still has the writes that the last restore has undone; wait until it is a replica"
 		} else if c.IsOnlyConfirmer(w.Node) && !r.Consent.Covers(model.CostLostWrites) {

@@ -28,9 +28,28 @@ var (
 	often    = harness.Wait{Timeout: majorTimeout, Interval: 50 * time.Millisecond}
 )
 
-// TestPostgreSQLRecoversOnFullDisks runs every operation that copies the database, with a power
-// failure in each, and compares all rows.
+// These two tests run every operation that copies the database, with a power failure in each, and
+// compare all rows.
+
 func TestPostgreSQLRecoversOnFullDisks(t *testing.T) {
+	s := newFullDiskTest(t)
+	s.runLoggingEvents(t,
+		scenario{"verification", s.verifyBackup},
+		scenario{"reinit", s.reinit},
+		scenario{"emptied host", s.emptyHost},
+		scenario{"restore and its undo", s.restoreAndUndo},
+	)
+}
+
+func TestPostgreSQLUpgradesOnFullDisks(t *testing.T) {
+	s := newFullDiskTest(t)
+	s.runLoggingEvents(t,
+		scenario{"major upgrade and its undo", s.upgradeAndUndo},
+		scenario{"major upgrade and the release of its reserve", s.upgradeAndRelease},
+	)
+}
+
+func newFullDiskTest(t *testing.T) *fullDiskTest {
 	s := &fullDiskTest{majorTest: newMajorTest(t)}
 	s.bootstrapOlderVersion(t, s.desiredStateScript(", parameters: {max_wal_size: 64MB, min_wal_size: 32MB, wal_keep_size: 16MB}")+
 		aptInstall+`pgbackrest; install -d -o postgres -g postgres -m 700 /shared/backups
@@ -40,14 +59,7 @@ func TestPostgreSQLRecoversOnFullDisks(t *testing.T) {
 	`)
 	s.awaitBackups(t, "the first backup is verified", func(b *model.BackupState) bool { return b.Verified != nil })
 	s.load(t)
-	s.runLoggingEvents(t,
-		scenario{"verification", s.verifyBackup},
-		scenario{"reinit", s.reinit},
-		scenario{"emptied host", s.emptyHost},
-		scenario{"restore and its undo", s.restoreAndUndo},
-		scenario{"major upgrade and its undo", s.upgradeAndUndo},
-		scenario{"major upgrade and the release of its reserve", s.upgradeAndRelease},
-	)
+	return s
 }
 
 func (s *fullDiskTest) used(t *testing.T, host string) int {
