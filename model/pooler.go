@@ -36,6 +36,8 @@ type PoolerPolicy struct {
 	DrainTimeout Duration `json:"drainTimeout,omitempty"`
 	// Roles has the settings of single roles, by name. It requires FormatTenantPooler.
 	Roles map[string]PoolerRole `json:"roles,omitempty"`
+	// Databases is like Roles.
+	Databases map[string]PoolerDatabase `json:"databases,omitempty"`
 	// AcceptVulnerabilities may name PoolerVulnerability. It requires FormatTenantPooler.
 	AcceptVulnerabilities []string `json:"acceptVulnerabilities,omitempty"`
 }
@@ -43,6 +45,29 @@ type PoolerPolicy struct {
 // PoolerRole has the poolers' settings for one role.
 type PoolerRole struct {
 	Mode PoolMode `json:"mode,omitempty"`
+	// MaxConnections limits its server connections on each pooler. Zero means no limit of its own.
+	MaxConnections int `json:"maxConnections,omitempty"`
+}
+
+// PoolerDatabase has the poolers' settings for one database.
+type PoolerDatabase struct {
+	// MaxConnections is as in PoolerRole.
+	MaxConnections int `json:"maxConnections,omitempty"`
+}
+
+// Limits returns the MaxConnections that are set, by name.
+func (p PoolerPolicy) Limits() (roles, databases map[string]int) {
+	roles, databases = map[string]int{}, map[string]int{}
+	for name, r := range p.Roles {
+		roles[name] = r.MaxConnections
+	}
+	for name, d := range p.Databases {
+		databases[name] = d.MaxConnections
+	}
+	isUnset := func(_ string, limit int) bool { return limit == 0 }
+	maps.DeleteFunc(roles, isUnset)
+	maps.DeleteFunc(databases, isUnset)
+	return roles, databases
 }
 
 // PoolMode says how long a client keeps its server connection. Empty means PoolTransaction.
@@ -186,6 +211,9 @@ type PoolerStatus struct {
 	Resets bool `json:"resets,omitempty"`
 	// SessionRoles are those that have PoolSession in its configuration.
 	SessionRoles []string `json:"sessionRoles,omitempty"`
+	// RoleLimits and DatabaseLimits are the PoolerPolicy.Limits in its configuration.
+	RoleLimits     map[string]int `json:"roleLimits,omitempty"`
+	DatabaseLimits map[string]int `json:"databaseLimits,omitempty"`
 	// SuperuserLookup reports that it looks up passwords as the agents' role. LookupError is why
 	// the role for that purpose does not work.
 	SuperuserLookup bool   `json:"superuserLookup,omitempty"`

@@ -65,6 +65,9 @@ var table = []Key{
 	{Path: "database.pooler.drainTimeout", Effect: Policy},
 	{Path: "database.pooler.roles", Format: model.FormatTenantPooler},
 	{Path: "database.pooler.roles.*.mode", Effect: Pooler},
+	{Path: "database.pooler.roles.*.maxConnections", Effect: Pooler},
+	{Path: "database.pooler.databases", Format: model.FormatTenantPooler},
+	{Path: "database.pooler.databases.*.maxConnections", Effect: Pooler},
 	{Path: "database.pooler.acceptVulnerabilities", Effect: Policy, Format: model.FormatTenantPooler},
 
 	{Path: "database.failover.mode", Effect: Failover,

@@ -165,9 +165,10 @@ func TestPgBouncer(t *testing.T) {
 [ "$1 $2 $3 $5" = "-X -q -d -c" ] || exit 9
 echo "$6" >>`+dir+`/"${4##*@}"
 state=`+dir+`/"${4##*@}".paused
+case $4 in *app1) paused=paused resumable=paused ;; *) paused=suspended/paused resumable=paused/suspended ;; esac # app1 has 1.26
 case $6 in
-PAUSE) [ ! -e "$state" ] || { echo "ERROR:  already suspended/paused" >&2; exit 1; }; touch "$state" ;;
-RESUME) [ -e "$state" ] || { echo "ERROR:  pooler is not paused/suspended" >&2; exit 1; }; rm "$state" ;;
+PAUSE) [ ! -e "$state" ] || { echo "ERROR:  already $paused" >&2; exit 1; }; touch "$state" ;;
+RESUME) [ -e "$state" ] || { echo "ERROR:  pooler is not $resumable" >&2; exit 1; }; rm "$state" ;;
 esac
 case $4 in *gone*) echo "could not connect" >&2; exit 2 ;; esac`)
 	run := example(t, "pgbouncer") + " postgresql://pgbouncer@app1 postgresql://pgbouncer@app2"

@@ -19,6 +19,12 @@ func (c *checker) pooler(d model.Document) {
 		c.refuse(err != nil, key, "%v", err)
 		c.refuse(mode != "" && mode != model.PoolTransaction && mode != model.PoolSession, key+".mode",
 			"is %q; expected transaction or session", mode)
+		c.refuse(p.Roles[name].MaxConnections < 0, key+".maxConnections", "is negative; expected a number, or 0 for no limit")
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Databases)) {
+		key, err := "database.pooler.databases["+name+"]", pgbouncer.CheckDatabase(name)
+		c.refuse(err != nil, key, "%v", err)
+		c.refuse(p.Databases[name].MaxConnections < 0, key+".maxConnections", "is negative; expected a number, or 0 for no limit")
 	}
 	for _, name := range p.AcceptVulnerabilities {
 		c.refuse(name != model.PoolerVulnerability, "database.pooler.acceptVulnerabilities",

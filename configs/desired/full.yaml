@@ -86,6 +86,13 @@ database:
         # In session mode, a client keeps its server connection and its session, and planned work
         # disconnects it. Defaults to transaction.
         #mode: session
+        # The most server connections that the role gets on each pooler.
+        #maxConnections: 5
+    # Settings for single databases, by name.
+    #databases:
+      #archive:
+        # The most server connections that the database gets on each pooler.
+        #maxConnections: 5
     # The vulnerabilities of PgBouncer that your package has fixed, or whose risk you accept. A version
     # before 1.26.2 needs CVE-2026-145683 here.
     #acceptVulnerabilities: [CVE-2026-145683]

@@ -1,9 +1,13 @@
 package pgbouncer
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"hash/crc32"
+	"maps"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -21,8 +25,9 @@ type Directive struct {
 	// Listen is the host to which the database is bound.
 	Listen string `json:"listen"`
 	Port   int    `json:"port"`
-	// Members are the addresses of all servers. Each has a pooler.
+	// Members are the addresses of all servers. Each has a pooler, and Self is this host's.
 	Members []string `json:"members"`
+	Self    string   `json:"self,omitempty"`
 	// Rules are the lines of database.access.
 	Rules string `json:"rules"`
 	// Role and Password are those of the agents.
@@ -36,6 +41,9 @@ type Directive struct {
 	InstallsLookup bool `json:"installsLookup,omitempty"`
 	// SessionRoles are the roles whose clients keep their server connection.
 	SessionRoles []string `json:"sessionRoles,omitempty"`
+	// RoleLimits and DatabaseLimits are the most server connections, by name.
+	RoleLimits     map[string]int `json:"roleLimits,omitempty"`
+	DatabaseLimits map[string]int `json:"databaseLimits,omitempty"`
 	// NeedsFix forbids the start of a PgBouncer that has model.PoolerVulnerability.
 	NeedsFix bool `json:"needsFix,omitempty"`
 	// CertificateFile has the server's certificate and key. CAs are the trusted ones, as PEM.
@@ -65,7 +73,10 @@ const configTemplate = `; The certificate's digest is %[1]x.
 [users]
 %[4]s = %[5]s
 %[15]s
+[peers]
+%[16]s
 [pgbouncer]
+peer_id = %[17]d
 listen_addr = %[6]s
 listen_port = %[7]d
 listen_backlog = 1024
@@ -96,10 +107,8 @@ query_wait_timeout = %[12]d
 client_login_timeout = %[12]d
 server_connect_timeout = 5
 server_login_retry = 0.1
-; An idle connection keeps its database from being dropped or copied.
 server_idle_timeout = %[14]g
-; A server connection keeps the settings that its role had at the login.
-server_lifetime = 300
+server_lifetime = %[18]g
 tcp_keepidle = 30
 tcp_keepintvl = 5
 tcp_keepcnt = 3
@@ -109,6 +118,13 @@ log_disconnections = 0
 log_stats = 0
 `
 
+const (
+	// usualIdle is short, because a connection keeps its database from being dropped or copied.
+	usualIdle = time.Minute
+	// usualLifetime bounds how long a connection outlives its role's right to it.
+	usualLifetime = 5 * time.Minute
+)
+
 // isConfigKey reports whether name can be a key in the sections [databases] and [users].
 var isConfigKey = regexp.MustCompile(`^[\w.-]{1,63}$`).MatchString
 
@@ -116,6 +132,14 @@ var isConfigKey = regexp.MustCompile(`^[\w.-]{1,63}$`).MatchString
 func CheckRole(name string) error {
 	if !isConfigKey(name) || name == LookupRole || name == "pgbouncer" {
 		return fmt.Errorf("PgBouncer cannot have settings for a role named %q; use one with a name of letters, digits and _.-", name)
+	}
+	return nil
+}
+
+// CheckDatabase is like CheckRole for a database.
+func CheckDatabase(name string) error {
+	if !isListable(name) {
+		return fmt.Errorf("PgBouncer cannot have settings for a database named %q; use one with a name of letters, digits and _.-", name)
 	}
 	return nil
 }
@@ -130,13 +154,13 @@ type findings struct {
 	// lookupPassword is that of LookupRole, or empty for the agents' role.
 	lookupPassword string
 	databases      []string
-	// roles are those that have had session mode. A reload resets no role that it omits.
+	// roles are those that have had settings. A reload resets no role that it omits.
 	roles []string
 }
 
 // databaseLines returns the section [databases]. Each line names the role for the lookup, because a
 // reload does not apply a change of the global setting to a database that is in use.
-func (f findings) databaseLines(server, role string) string {
+func (f findings) databaseLines(server, role string, limits map[string]int) string {
 	var b strings.Builder
 	if server += " auth_user=" + role; role == LookupRole {
 		server += " auth_dbname=" + LookupRole
@@ -147,6 +171,9 @@ func (f findings) databaseLines(server, role string) string {
 		if role == LookupRole {
 			fmt.Fprintf(&b, " auth_query='%s'", lookupQuery(name))
 		}
+		if limit := limits[name]; limit > 0 {
+			fmt.Fprintf(&b, " max_db_connections=%d", limit)
+		}
 		b.WriteByte('\n')
 	}
 	return b.String()
@@ -156,16 +183,45 @@ func (f findings) databaseLines(server, role string) string {
 // leave a quarter of the pooler's connections to the other roles.
 func (d Directive) roleLines(f findings) string {
 	var b strings.Builder
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.roles, d.SessionRoles)))) {
-		switch {
+	for _, name := range d.configuredRoles(f.roles) {
+		switch limit := d.RoleLimits[name]; {
 		case name == d.Role:
 		case slices.Contains(d.SessionRoles, name):
-			fmt.Fprintf(&b, "%s = pool_mode=session max_user_connections=%d\n", name, max(1, f.share*3/4/len(d.SessionRoles)))
+			fmt.Fprintf(&b, "%s = pool_mode=session max_user_connections=%d\n", name, cmp.Or(limit, max(1, f.share*3/4/len(d.SessionRoles))))
 		default:
-			fmt.Fprintf(&b, "%s = pool_mode=transaction\n", name)
+			fmt.Fprintf(&b, "%s = pool_mode=transaction max_user_connections=%d\n", name, limit)
 		}
 	}
 	return b.String()
+}
+
+// configuredRoles returns the sorted names of the roles that have settings, and of earlier ones.
+func (d Directive) configuredRoles(earlier []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Concat(earlier, d.SessionRoles), maps.Keys(d.RoleLimits)))))
+}
+
+// limitOf returns the most server connections that the settings allow a pool.
+func (d Directive) limitOf(pool poolName) int {
+	return min(cmp.Or(d.RoleLimits[pool.role], math.MaxInt), cmp.Or(d.DatabaseLimits[pool.database], math.MaxInt))
+}
+
+// peers returns the section [peers], and this pooler's ID in it. A load balancer can give a cancel
+// request to any pooler, which passes it on by the ID in its key. An ID derives from the address,
+// so that other hosts can come and go.
+func (d Directive) peers() (lines string, own uint32) {
+	const highestID = 16383
+	taken := map[uint32]bool{}
+	for _, address := range slices.Sorted(slices.Values(d.Members)) {
+		id := crc32.ChecksumIEEE([]byte(address))%highestID + 1
+		for ; taken[id]; id = id%highestID + 1 {
+		}
+		if taken[id] = true; address == d.Self {
+			own = id
+		}
+		host, _, _ := net.SplitHostPort(address)
+		lines += fmt.Sprintf("%d = host=%s port=%d pool_size=10\n", id, host, d.Port)
+	}
+	return lines, own
 }
 
 // files returns the configuration files for dir, by name.
@@ -197,31 +253,52 @@ func (d Directive) files(dir string, f findings) (map[string]string, error) {
 	if f.version != "" && !isOldest(f.version) { // no command ends a login whose lookup hangs on a dead host
 		lookup += " query_timeout=5"
 	}
-	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), f.databaseLines("host="+host+" port="+port, role),
+	peers, id := d.peers()
+	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), f.databaseLines("host="+host+" port="+port, role, d.DatabaseLimits),
 		resetQuery(f.version), role, lookup, d.listenAddresses(own), d.Port, filepath.Clean(dir), f.pool, authQuery,
-		d.CertificateFile, int(d.MaxWait.Std().Seconds()), f.share+lookupConnections, f.idle.Seconds(), d.roleLines(f))
+		d.CertificateFile, int(d.MaxWait.Std().Seconds()), f.share+lookupConnections, f.idle.Seconds(), d.roleLines(f),
+		peers, id, usualLifetime.Seconds())
 	return map[string]string{
 		ConfigName: config, "pg_hba.conf": rules, "ca.pem": d.CAs, "users.txt": quote(role) + " " + quote(password) + "\n",
 	}, nil
 }
 
 // StandaloneFiles returns the configuration files for a PgBouncer in dir that runs without
-// Ferryman. Its pools keep the size that they have in the running pooler's directory.
+// Ferryman. Nothing will follow the demand, so the pools that are in use get equal parts.
 func (d Directive) StandaloneFiles(ctx context.Context, running, dir string) (map[string]string, error) {
 	config, _ := os.ReadFile(filepath.Join(running, ConfigName)) // missing if PgBouncer has never started
-	f := findings{limits: divide(usualConnections, len(d.Members), 1), members: d.resolveMembers(ctx)}
-	perDatabase := f.share + lookupConnections
-	for key, value := range map[string]*int{"default_pool_size": &f.pool, "max_db_connections": &perDatabase} {
-		if _, rest, found := strings.Cut(string(config), key+" = "); found {
-			_, _ = fmt.Sscan(rest, value) // files has written it
-		}
-	}
-	if f.share = perDatabase - lookupConnections; strings.Contains(string(config), "auth_dbname="+LookupRole) {
+	connections := cmp.Or(d.ask(ctx, d.Target).connections, usualConnections)
+	f := findings{limits: divide(connections, len(d.Members), d.countPools(ctx, running)), members: d.resolveMembers(ctx)}
+	if strings.Contains(string(config), "auth_dbname="+LookupRole) {
 		f.lookupPassword = d.lookupPassword()
 		databases, _ := d.tryLookup(ctx, f.lookupPassword) // the others get the general lookup
 		f.databases = slices.DeleteFunc(databases, func(name string) bool { return !isListable(name) })
 	}
+	f.databases = slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(f.databases, maps.Keys(d.DatabaseLimits)))))
 	return d.files(dir, f)
+}
+
+// countPools returns how many pools of the PgBouncer in dir are in use, or zero if it does not run.
+func (d Directive) countPools(ctx context.Context, dir string) (used int) {
+	ctx, cancel := context.WithTimeout(ctx, consoleTimeout)
+	defer cancel()
+	conn, err := openConsole(ctx, dir, d.Port)
+	if err != nil {
+		return 0
+	}
+	defer conn.Close(ctx)
+	pools, _ := query(ctx, conn, "SHOW POOLS") // it may have stopped
+	for _, p := range pools {
+		if d.isForClients(p) && p.number("cl_active", "cl_waiting", "sv_active", "sv_idle", "sv_used") > 0 {
+			used++
+		}
+	}
+	return used
+}
+
+// isForClients reports whether a row of the console is neither about itself nor about a lookup.
+func (d Directive) isForClients(r row) bool {
+	return r["database"] != "pgbouncer" && r["user"] != d.Role && r["user"] != LookupRole
 }
 
 // listenAddresses returns listen_addr. In place of a wildcard it lists all but the loopback
@@ -257,11 +334,12 @@ type limits struct {
 }
 
 // divide returns the limits of a pooler, given the connections that the server has for ordinary
-// roles. A fifth of those is left for direct clients. PgBouncer cannot limit the total over several
-// databases, so a pooler with more pools than connections keeps none idle.
+// roles. A fifth of those is left for direct clients and the keepers. These limits are in the
+// files, and hold only where no keeper follows the demand. PgBouncer cannot limit the total over
+// several databases, so a pooler with more pools than connections keeps none idle.
 func divide(connections, poolers, pools int) limits {
 	share := max(1, connections*4/5/max(poolers, 1)-lookupConnections)
-	l := limits{pool: max(1, share/max(pools, 1)), share: share, idle: time.Minute}
+	l := limits{pool: max(1, share/max(pools, 1)), share: share, idle: usualIdle}
 	if pools > share {
 		l.idle = time.Second / 10
 	}

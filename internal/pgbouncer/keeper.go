@@ -52,21 +52,20 @@ type keeper struct {
 	pauseEnds time.Time  // its deadline
 	server    server     // as of the last successful survey
 	surveyed  time.Time
-	pools     int
 	members   []netip.Addr
 	resolved  []string // the names of members
 	checked   string   // the rules that lockout is about
 	lockout   error
 	moved     bool // transactions may remain on a former primary
 	lookup    lookup
+	budget    budget
+	watcher   watcher
 	// databases and roles are as in findings. unlisted are in use, and not yet among databases.
 	databases, roles, unlisted []string
 
 	process  *process
-	narrowed bool // its pools do not grow
 	answered time.Time
 	loaded   map[string]string // the files that PgBouncer has read
-	size     int               // the size of a pool in those files
 	problem  string
 
 	successor string // see process.successor
@@ -112,7 +111,7 @@ func (k *keeper) follow(ctx context.Context, d *Directive) model.PoolerStatus {
 func (k *keeper) describe(d Directive, status *model.PoolerStatus) {
 	status.Resets, status.SuperuserLookup = true, k.process != nil && k.lookup.fallback
 	if status.Running {
-		status.SessionRoles = d.SessionRoles
+		status.SessionRoles, status.RoleLimits, status.DatabaseLimits = d.SessionRoles, d.RoleLimits, d.DatabaseLimits
 	}
 	// The server refuses a rotated password until the primary has changed the agents'.
 	if l := k.lookup; d.needsLookup() && l.refusal != nil && (l.password == "" || l.password == d.lookupPassword()) {
@@ -214,17 +213,17 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 	if status.Paused = d.Pause != 0 && time.Now().Before(k.pauseEnds); status.Paused && !paused {
 		return status, errors.Join(failed, k.beginPause(ctx))
 	}
-	if k.narrowed {
-		_, err = k.process.run(ctx, k.dir, fmt.Sprint("SET default_pool_size = ", k.size))
-		k.narrowed, failed = err != nil, errors.Join(failed, err)
+	if !status.Paused {
+		failed = errors.Join(failed, k.renewPools(ctx))
 	}
+	failed = errors.Join(failed, k.count(ctx, d, &status), k.applyBudget(ctx, d), k.trackBackends(ctx))
 	if paused && !status.Paused {
 		_, err = k.process.run(ctx, k.dir, "RESUME")
 	}
 	if k.moved && !status.Paused {
 		err = errors.Join(err, k.dropTransactions(ctx))
 	}
-	return status, errors.Join(failed, err, k.count(ctx, d, &status))
+	return status, errors.Join(failed, err)
 }
 
 // beginPause does nothing while a login to the server is in progress. The next call tries again.
@@ -238,10 +237,10 @@ func (k *keeper) beginPause(ctx context.Context) error {
 // awaitLogins reports whether the logins to the server have ended within loginTime. PgBouncer
 // counts one that a pause or a reload interrupts as failed, and then disconnects each client that
 // sends a query before another has succeeded. A growing pool begins a login as soon as the last has
-// ended, so the pools are kept from growing until reconcile restores their size. Their connections
-// stay in use.
+// ended, so the pools are kept from growing until applyBudget restores their size. Their
+// connections stay in use.
 func (k *keeper) awaitLogins(ctx context.Context) (ended bool, err error) {
-	k.narrowed = true
+	k.budget.applied = nil
 	if _, err := k.process.run(ctx, k.dir, "SET default_pool_size = 1"); err != nil {
 		return false, err
 	}
@@ -263,8 +262,9 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 		k.stop()
 	}
 	k.lookup.fallback = !d.AdmitsLookup || k.lookup.fallback && d.needsLookup()
-	k.roles = slices.Compact(slices.Sorted(slices.Values(slices.Concat(k.roles, d.SessionRoles))))
-	f := findings{limits: divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), k.pools),
+	k.roles = d.configuredRoles(k.roles)
+	k.listDatabases(slices.Collect(maps.Keys(d.DatabaseLimits)))
+	f := findings{limits: divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), 1),
 		members: k.members, databases: k.databases, roles: k.roles}
 	if k.process != nil {
 		f.version = k.process.version
@@ -298,13 +298,18 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 		_, err = k.process.run(ctx, k.dir, "RELOAD")
 	}
 	if err == nil {
-		k.loaded, k.size = files, f.pool
+		k.loaded, k.budget.applied = files, nil
 	}
 	return err
 }
 
 // usualConnections stands in for the server's answer until the first survey.
 const usualConnections = 97
+
+// evenShare returns the server connections that each pooler has while all are busy.
+func (k *keeper) evenShare(d Directive) int {
+	return divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), 1).share
+}
 
 func (k *keeper) stop() {
 	k.running.Store(false)
@@ -362,7 +367,7 @@ func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerSta
 	if err != nil {
 		return err
 	}
-	busy, used := 0, 0
+	busy, served := 0, []row{}
 	for _, p := range pools {
 		if p["database"] == "pgbouncer" {
 			continue
@@ -371,21 +376,19 @@ func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerSta
 		status.Waiting += p.number("cl_waiting")
 		status.LongestWait = max(status.LongestWait, model.Duration(time.Duration(p.number("maxwait"))*time.Second))
 		if p["pool_mode"] != "session" {
-			busy += p.number("sv_active", "sv_tested", "sv_being_canceled")
+			busy += p.number(busyColumns...)
 		}
-		if p["user"] == d.Role || p["user"] == LookupRole {
+		if !d.isForClients(p) {
 			continue
 		}
+		served = append(served, p)
 		connected := p.number("sv_active", "sv_idle", "sv_used", "sv_tested")
-		if connected+p.number("cl_waiting", "sv_login") > 0 {
-			used++
-		}
 		if _, listed := slices.BinarySearch(k.databases, p["database"]); !listed && connected > 0 && isListable(p["database"]) {
 			k.unlisted = append(k.unlisted, p["database"])
 		}
 	}
 	if !status.Paused { // a pause closes all server connections, which must not make the pools grow
-		k.pools = used
+		k.budget.measure(served, d.limitOf, time.Now())
 		return nil
 	} else if busy == 0 {
 		status.Drained = d.Pause

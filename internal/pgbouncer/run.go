@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -48,18 +49,7 @@ func Run(stop context.Context, dir string, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	server := &http.Server{ReadTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet {
-			_ = json.NewEncoder(w).Encode(model.PoolerStatus{Running: k.running.Load(), Stopping: k.stopping.Load()})
-			return
-		}
-		var d Directive
-		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		_ = json.NewEncoder(w).Encode(k.follow(ctx, &d)) // the agent asks again
-	})}
+	server := &http.Server{ReadTimeout: time.Minute, Handler: k.routes(ctx)}
 	var tasks sync.WaitGroup
 	tasks.Go(func() { _ = server.Serve(listener) }) // it only ends by Shutdown
 	tasks.Go(func() {
@@ -72,6 +62,13 @@ func Run(stop context.Context, dir string, log *slog.Logger) error {
 	tasks.Go(func() {
 		for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 			k.tendLookup(ctx)
+			k.follow(ctx, nil)
+		}
+	})
+	tasks.Go(func() {
+		defer k.watcher.close()
+		for ; ctx.Err() == nil; wait.Sleep(ctx, watchInterval) {
+			k.watch(ctx)
 			k.follow(ctx, nil)
 		}
 	})
@@ -89,6 +86,33 @@ func Run(stop context.Context, dir string, log *slog.Logger) error {
 	return err
 }
 
+// routes returns the handler of the control socket. A caller that misses an answer asks again.
+func (k *keeper) routes(ctx context.Context) http.Handler {
+	mux := http.NewServeMux()
+	route := func(pattern string, serve func(io.Reader) (any, error)) {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			if answer, err := serve(r.Body); err != nil {
+				http.Error(w, err.Error(), http.StatusBadRequest)
+			} else {
+				_ = json.NewEncoder(w).Encode(answer)
+			}
+		})
+	}
+	route("GET /{$}", func(io.Reader) (any, error) {
+		return model.PoolerStatus{Running: k.running.Load(), Stopping: k.stopping.Load()}, nil
+	})
+	route("POST /{$}", func(body io.Reader) (any, error) {
+		var d Directive
+		if err := json.NewDecoder(body).Decode(&d); err != nil {
+			return nil, err
+		}
+		return k.follow(ctx, &d), nil
+	})
+	route("GET /pools", func(io.Reader) (any, error) { return k.listPools(ctx) })
+	route("POST /renew", func(io.Reader) (any, error) { return nil, k.renew(ctx) })
+	return mux
+}
+
 // announceStop returns how long the pooler should still take clients.
 func (k *keeper) announceStop() time.Duration {
 	k.stopping.Store(true)
@@ -104,8 +128,8 @@ func (k *keeper) announceStop() time.Duration {
 func TakesClients(ctx context.Context, dir string) bool {
 	c := NewClient(dir)
 	defer c.Close()
-	status, err := c.call(ctx, http.MethodGet, nil)
-	return err == nil && status.TakesClients()
+	var status model.PoolerStatus
+	return c.call(ctx, http.MethodGet, "", nil, &status) == nil && status.TakesClients()
 }
 
 // Saved returns the latest directive for the pooler in dir. It is never Current.
@@ -157,24 +181,36 @@ func (c *Client) Save(d Directive) error {
 }
 
 // Send returns the pooler's status once it has acted on d. It does not wait for transactions.
-func (c *Client) Send(ctx context.Context, d Directive) (model.PoolerStatus, error) {
+func (c *Client) Send(ctx context.Context, d Directive) (status model.PoolerStatus, err error) {
 	raw, _ := json.Marshal(d) // cannot fail for these field types
-	return c.call(ctx, http.MethodPost, raw)
+	err = c.call(ctx, http.MethodPost, "", raw, &status)
+	return status, err
 }
 
-func (c *Client) call(ctx context.Context, method string, body []byte) (status model.PoolerStatus, err error) {
-	request, err := http.NewRequestWithContext(ctx, method, "http://pooler/", bytes.NewReader(body))
+// Pools returns the pools that have clients or server connections.
+func (c *Client) Pools(ctx context.Context) (pools []Pool, err error) {
+	err = c.call(ctx, http.MethodGet, "pools", nil, &pools)
+	return pools, err
+}
+
+// Renew has the server connections replaced, each after its transaction.
+func (c *Client) Renew(ctx context.Context) error {
+	return c.call(ctx, http.MethodPost, "renew", nil, new(any))
+}
+
+func (c *Client) call(ctx context.Context, method, path string, body []byte, answer any) error {
+	request, err := http.NewRequestWithContext(ctx, method, "http://pooler/"+path, bytes.NewReader(body))
 	if err != nil {
-		return status, err
+		return err
 	}
 	response, err := c.http.Do(request)
 	if err != nil {
-		return status, errors.Unwrap(err) // without the made-up URL
+		return errors.Unwrap(err) // without the made-up URL
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return status, fmt.Errorf("the pooler has answered with %s", response.Status)
+		text, _ := io.ReadAll(response.Body) // what has arrived is the best explanation
+		return fmt.Errorf("the pooler has answered: %s", model.Brief(string(text)))
 	}
-	err = json.NewDecoder(response.Body).Decode(&status)
-	return status, err
+	return json.NewDecoder(response.Body).Decode(answer)
 }

@@ -443,6 +443,7 @@ var folders = []struct {
 		"agent/plan", "agent/plan/assess", "agent/plan/effect", cmd + "support/clients", "dbhooks/builtin", "model", "render", "upgrade",
 	}},
 	{cmd + "support/onhost", []string{
+		"internal/pgbouncer",
 		"agent", "agent/config", "agent/database", "agent/installer", "agent/rpc", cmd + "cli",
 		cmd + "support/clients", cmd + "support/host", cmd + "support/review", "dbhooks", "dbhooks/engine",
 		"internal/text/redact", "internal/unattended", "model", "render", "upgrade/install",
@@ -473,6 +474,7 @@ var folders = []struct {
 		"internal/unattended", "internal/wait", "model", "render", "systemd", "upgrade", "upgrade/install",
 	}},
 	{cmd + "commands/monitoring", []string{
+		"internal/pgbouncer",
 		"agent/config", "agent/rpc", "agent/state/ancestry", "apiserver/fleet", cmd + "cli",
 		cmd + "support/clients", cmd + "support/onhost", cmd + "support/review", cmd + "support/view", "model",
 		"render",

@@ -241,6 +241,7 @@ func (p *PoolerDirector) start(ctx context.Context) error {
 func PoolerDirective(s model.State, self model.NodeID) pgbouncer.Directive {
 	d := pgbouncer.Directive{Port: s.PoolerPolicy().Port, Rules: s.AccessRules(), MaxWait: s.LongestPoolerPause() + model.Duration(time.Minute)}
 	d.SessionRoles = s.PoolerPolicy().SessionRoles()
+	d.RoleLimits, d.DatabaseLimits = s.PoolerPolicy().Limits()
 	d.NeedsFix = s.StrictPoolers && !s.PoolerPolicy().AcceptsVulnerability()
 	// A new database would not reach the reserve of a major upgrade.
 	d.AdmitsLookup, d.InstallsLookup = s.Format >= model.FormatTenantPooler, s.Standby == nil && !s.Major.Open()
@@ -255,6 +256,9 @@ func PoolerDirective(s model.State, self model.NodeID) pgbouncer.Directive {
 		for _, svc := range s.Members[id].Services {
 			if !s.Members[id].Lost {
 				d.Members = append(d.Members, svc.Address)
+			}
+			if id == self {
+				d.Self = svc.Address
 			}
 			if s.Standby == nil && id == s.Primary.Node || s.Standby != nil && id == self {
 				d.Target = svc.Address

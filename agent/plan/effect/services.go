@@ -2,6 +2,7 @@ package effect
 
 import (
 	"cmp"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -73,6 +74,7 @@ func (c *cluster) compareTLS() {
 
 func (c *cluster) comparePoolers() {
 	policy := c.State.PoolerPolicy()
+	roleLimits, databaseLimits := policy.Limits()
 	for _, m := range c.databases {
 		node := c.View.Nodes[m.ID]
 		switch pooler := node.Status.Pooler; {
@@ -97,6 +99,10 @@ func (c *cluster) comparePoolers() {
 			c.add("database.pooler", m.ID, settling, "no pooler serves port "+strconv.Itoa(policy.Port), "")
 		case !slices.Equal(pooler.SessionRoles, policy.SessionRoles()):
 			c.add("database.pooler.roles", m.ID, settling, "the pooler has session mode for other roles", "")
+		case !maps.Equal(pooler.RoleLimits, roleLimits):
+			c.add("database.pooler.roles", m.ID, settling, "the pooler has other limits", "")
+		case !maps.Equal(pooler.DatabaseLimits, databaseLimits):
+			c.add("database.pooler.databases", m.ID, settling, "the pooler has other limits", "")
 		}
 	}
 }

@@ -28,6 +28,9 @@ configuration lists the current members.`,
 			if h.Port == 0 || h.Port == math.MaxUint16 {
 				return cli.Usage("--port %d: expected 1 to 65534", h.Port)
 			}
+			if h.Poolers && h.Port >= math.MaxUint16-1 {
+				return cli.Usage("--port %d: expected at most 65533 with --poolers", h.Port)
+			}
 			if h.CheckPort == 0 {
 				if err := k.Call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
 					h.CheckPort, err = onhost.HealthPort.Call(ctx, &k, client, onhost.None{})
@@ -43,6 +46,9 @@ configuration lists the current members.`,
 				if r.State.Topology != nil {
 					return fmt.Errorf("%w: this cluster has no single primary; its engine's guide has a configuration", model.ErrRefused)
 				}
+				if h.Poolers && !r.State.PoolerPolicy().Enabled {
+					return fmt.Errorf("%w: the cluster has no poolers; set database.pooler.enabled, or omit --poolers", model.ErrRefused)
+				}
 				text, err := h.ConfigFor(r.State)
 				if err == nil {
 					_, err = fmt.Fprint(c.OutOrStdout(), text)
@@ -53,6 +59,7 @@ configuration lists the current members.`,
 	k.AddFlags(c)
 	c.Flags().StringVar(&h.Bind, "bind", "127.0.0.1", "`address` on which HAProxy listens; for TLS, add its name to database.tls.names")
 	c.Flags().Uint16Var(&h.Port, "port", 5000, "port for the primary; the replicas get the next")
+	c.Flags().BoolVar(&h.Poolers, "poolers", false, "also spread clients over the poolers, on the port after the replicas'")
 	c.Flags().Uint16Var(&h.CheckPort, "check-port", 0, "port of the health checks (default: that of database.health_listen)")
 	return c
 }

@@ -1,10 +1,12 @@
 package clients
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"ferryman/model"
@@ -83,6 +85,29 @@ listen replicas
     http-check expect status 200
 %[4]s`
 
+const haproxyPoolers = `
+# Pooled clients. A pooler that is about to stop closes its clients between their transactions.
+# New defaults keep HAProxy from doing so sooner.
+defaults
+    mode tcp
+    balance leastconn
+    option allbackups
+    timeout connect 2s
+    timeout client 24h
+    timeout server 24h
+    timeout check 1s
+    option clitcpka
+    option srvtcpka
+
+listen poolers
+    bind %s:%d
+    retries 2
+    option redispatch 1
+    option httpchk GET /pooler
+    http-check expect status 200
+    default-server check port %d inter 250ms fastinter 50ms rise 1 fall 8 init-addr libc,none
+%s`
+
 // plainAddress is an address that HAProxy reads as nothing else.
 var plainAddress = regexp.MustCompile(`^[A-Za-z0-9._:\[\]-]+$`)
 
@@ -93,21 +118,31 @@ type HAProxy struct {
 	Port uint16
 	// CheckPort is the port of database.health_listen.
 	CheckPort uint16
+	// Poolers adds the poolers, on the port after the replicas'.
+	Poolers bool
 }
 
 // Config returns the configuration for the databases at the given HOST:PORT addresses.
-func (h HAProxy) Config(addresses []string) (string, error) {
-	var servers, resolvers string
-	for _, address := range addresses {
-		name := strings.NewReplacer("[", "", "]", "").Replace(address)
-		servers += fmt.Sprintf("    server %s %s\n", name, address)
-		host, _, _ := net.SplitHostPort(address)
-		if _, err := netip.ParseAddr(host); err != nil {
-			resolvers = haproxyResolvers
-			servers += fmt.Sprintf("    server %s-dns %s backup resolvers dns resolve-prefer ipv4 init-addr none\n", name, address)
+func (h HAProxy) Config(addresses []string) (string, error) { return h.listing(addresses, 0) }
+
+// listing is like Config, with the poolers if poolerPort is not zero.
+func (h HAProxy) listing(addresses []string, poolerPort int) (string, error) {
+	var resolvers string
+	servers := func(port string) (lines string) {
+		for _, address := range addresses {
+			host, own, _ := net.SplitHostPort(address)
+			address = net.JoinHostPort(host, cmp.Or(port, own))
+			name := strings.NewReplacer("[", "", "]", "").Replace(address)
+			lines += fmt.Sprintf("    server %s %s\n", name, address)
+			if _, err := netip.ParseAddr(host); err != nil {
+				resolvers = haproxyResolvers
+				lines += fmt.Sprintf("    server %s-dns %s backup resolvers dns resolve-prefer ipv4 init-addr none\n", name, address)
+			}
 		}
+		return lines
 	}
-	return h.render("which must be run again when the members change", resolvers, servers, addresses...)
+	proxies := h.proxies(servers, poolerPort)
+	return h.render("which must be run again when the members change", resolvers+proxies, addresses...)
 }
 
 // minSlots is the least number of servers that a backend has room for.
@@ -117,20 +152,37 @@ const minSlots = 16
 // one, with room for every host to be replaced at once.
 func (h HAProxy) ConfigFor(s model.State) (string, error) {
 	addresses, name := Endpoints(s), s.DNSPolicy().Members
+	var poolerPort int
+	if policy := s.PoolerPolicy(); h.Poolers {
+		poolerPort = policy.Port
+	}
 	if name == "" || len(addresses) == 0 {
-		return h.Config(addresses)
+		return h.listing(addresses, poolerPort)
 	}
 	address, slots := Under(name, addresses), max(minSlots, 2*s.Accepted.Document.Nodes)
-	servers := fmt.Sprintf("    server-template node %d %s resolvers dns resolve-prefer ipv4 init-addr none\n", slots, address)
-	return h.render(fmt.Sprintf("to follow up to %d members without a reload", slots), haproxyMembersResolvers, servers, address)
+	proxies := h.proxies(func(port string) string {
+		_, own, _ := net.SplitHostPort(address)
+		return fmt.Sprintf("    server-template node %d %s resolvers dns resolve-prefer ipv4 init-addr none\n",
+			slots, net.JoinHostPort(name, cmp.Or(port, own)))
+	}, poolerPort)
+	return h.render(fmt.Sprintf("to follow up to %d members without a reload", slots), haproxyMembersResolvers+proxies, address)
 }
 
-func (h HAProxy) render(validity, resolvers, servers string, addresses ...string) (string, error) {
+// proxies returns the sections that clients connect to. servers returns the lines for the hosts
+// with the given port, or with their databases' if that is empty.
+func (h HAProxy) proxies(servers func(port string) string, poolerPort int) string {
+	text := fmt.Sprintf(haproxyProxies, h.Bind, h.Port, h.Port+1, servers(""))
+	if poolerPort != 0 {
+		text += fmt.Sprintf(haproxyPoolers, h.Bind, int(h.Port)+2, h.CheckPort, servers(strconv.Itoa(poolerPort)))
+	}
+	return text
+}
+
+func (h HAProxy) render(validity, sections string, addresses ...string) (string, error) {
 	for _, address := range append([]string{h.Bind}, addresses...) {
 		if !plainAddress.MatchString(address) {
 			return "", fmt.Errorf("%w: %q is not an address that HAProxy accepts", model.ErrInvalid, address)
 		}
 	}
-	return fmt.Sprintf(haproxyHead, h.Port, h.Port+1, h.CheckPort, validity) + resolvers +
-		fmt.Sprintf(haproxyProxies, h.Bind, h.Port, h.Port+1, servers), nil
+	return fmt.Sprintf(haproxyHead, h.Port, h.Port+1, h.CheckPort, validity) + sections, nil
 }

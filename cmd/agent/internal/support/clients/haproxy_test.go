@@ -53,3 +53,16 @@ func TestClientsGetTheNamesInsteadOfTheMembers(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 }
+
+func TestHAProxyCoversThePoolers(t *testing.T) {
+	for members, want := range map[string]string{"": "server 192.0.2.1:6432 192.0.2.1:6432\n", "m.test": "server-template node 16 m.test:6432 "} {
+		s := model.State{Accepted: &model.Accepted{}, Members: map[model.NodeID]model.Member{
+			"a": {Services: []model.Service{{Address: "192.0.2.1:5432"}}},
+		}}
+		s.Accepted.Document.DNS.Members = members
+		got, err := HAProxy{Bind: "127.0.0.1", Port: 5000, CheckPort: 8008, Poolers: true}.ConfigFor(s)
+		if _, poolers, _ := strings.Cut(got, "listen poolers\n    bind 127.0.0.1:5002\n"); err != nil || !strings.Contains(poolers, want) {
+			t.Errorf("got %v, want %q for the poolers:\n%s", err, want, got)
+		}
+	}
+}

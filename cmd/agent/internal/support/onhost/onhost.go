@@ -76,7 +76,7 @@ func Methods(cfg config.Config, version string) map[string]rpc.TunnelMethod {
 	}{
 		CheckReader, CreateReader, CheckLogin, RemoveDNSNames,
 		AccessRules, CheckApplication, CreateApplication, FindSubnets, AllowedPackages, FindPackage, InstalledPackage,
-		BackupsKey, HealthPort, ReviewNames, Logs, Bundle, AnnouncePublication, ServerRecord,
+		BackupsKey, HealthPort, ReviewNames, Logs, Bundle, AnnouncePublication, ServerRecord, ListPools, RenewPools,
 	} {
 		f.register(h, methods)
 	}

@@ -1,0 +1,242 @@
+package pgbouncer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman/internal/wait"
+)
+
+// tend runs the keeper as Run would, until the test ends.
+func (p *tenantTest) tend(t *testing.T) {
+	p.await(t, serves)
+	ctx, cancel := context.WithCancel(context.Background())
+	var task sync.WaitGroup
+	d := p.d
+	task.Go(func() {
+		defer p.k.watcher.close()
+		for ; ctx.Err() == nil; wait.Sleep(ctx, watchInterval/10) {
+			p.k.watch(context.WithoutCancel(ctx))
+			p.k.follow(context.WithoutCancel(ctx), &d)
+		}
+	})
+	t.Cleanup(func() { cancel(); task.Wait() })
+}
+
+// awaitAnswer waits until a query on the server has the wanted result.
+func (p *tenantTest) awaitAnswer(t *testing.T, sql, want string) {
+	t.Helper()
+	until(t, func() error {
+		if got := mustAsk(t, p.admin, sql); got != want {
+			return fmt.Errorf("%s: got %s, want %s; the sessions are %s", sql, got, want,
+				mustAsk(t, p.admin, "select usename, application_name, count(*) from pg_stat_activity where usename <> '' group by 1, 2"))
+		}
+		return nil
+	})
+}
+
+// crowd starts clients that repeat a query until stop. In the database postgres, lockAll blocks it.
+func (p *tenantTest) crowd(t *testing.T, options string, clients int) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var tasks sync.WaitGroup
+	for range clients {
+		tasks.Go(func() {
+			conn, err := p.connect(t, options)
+			for err == nil && ctx.Err() == nil {
+				err = conn.Exec(t.Context(), "select pg_advisory_xact_lock_shared(1), pg_sleep(0.05)").Close()
+			}
+			if err != nil {
+				t.Errorf("%s: %v", options, err)
+			}
+		})
+	}
+	return func() { cancel(); tasks.Wait() }
+}
+
+const (
+	lockAll, unlockAll = "select pg_advisory_lock(1)", "select pg_advisory_unlock_all()"
+	countClients       = "select count(*) from pg_stat_activity where usename in ('shop', 'reports')"
+)
+
+func TestTenantsShareTheConnections(t *testing.T) {
+	p := newTenantTest(t)
+	p.d.AdmitsLookup, p.d.Self = true, p.d.Target
+	for _, scenario := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"quiet tenants", p.checkQuietTenants}, {"busy tenants", p.checkBusyTenants}, {"limits", p.checkLimits},
+		{"abandoned queries", p.checkAbandonedQueries}, {"changed settings", p.checkChangedSettings},
+		{"full disk", p.checkFullDisk}, {"a second host", p.checkSecondHost},
+	} {
+		if !t.Run(scenario.name, scenario.run) {
+			return
+		}
+	}
+}
+
+func (p *tenantTest) checkQuietTenants(t *testing.T) {
+	p.tend(t)
+	for i := range 30 {
+		mustAsk(t, p.admin, fmt.Sprintf("create role quiet%d login password 'secret'", i))
+		mustAsk(t, p.mustConnect(t, fmt.Sprintf("user=quiet%d", i)), "select")
+	}
+	mustAsk(t, p.admin, lockAll)
+	defer p.crowd(t, "dbname=postgres", 40)()
+	defer mustAsk(t, p.admin, unlockAll)
+	p.awaitAnswer(t, "select count(*) from pg_locks where not granted", "40")
+}
+
+// checkBusyTenants has one tenant take all connections before another arrives.
+func (p *tenantTest) checkBusyTenants(t *testing.T) {
+	p.tend(t)
+	share := p.k.evenShare(p.d)
+	defer p.crowd(t, "", 100)()
+	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, share-5, share), "t")
+	defer p.crowd(t, "user=reports dbname=postgres", 100)()
+	p.awaitAnswer(t, fmt.Sprintf("select count(*) = 2 and bool_and(n between %d and %d) from (%s group by usename) c (n)",
+		share/2-5, (share+1)/2, countClients), "t")
+}
+
+func (p *tenantTest) checkLimits(t *testing.T) {
+	p.d.RoleLimits, p.d.DatabaseLimits = map[string]int{"reports": 2}, map[string]int{"postgres": 5}
+	defer func() { p.d.RoleLimits, p.d.DatabaseLimits = nil, nil }()
+	mustAsk(t, p.admin, "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename in ('shop', 'reports')")
+	p.tend(t)
+	mustAsk(t, p.admin, lockAll)
+	defer p.crowd(t, "user=reports dbname=postgres", 10)()
+	defer mustAsk(t, p.admin, unlockAll)
+	p.awaitPools(t, "reports 2 10")
+	defer p.crowd(t, "dbname=postgres", 10)()
+	defer mustAsk(t, p.admin, unlockAll)
+	p.awaitPools(t, "shop 3 10")
+}
+
+// awaitPools waits for a pool with the given role, busy connections and clients.
+func (p *tenantTest) awaitPools(t *testing.T, want string) {
+	t.Helper()
+	until(t, func() error {
+		pools, err := p.k.listPools(t.Context())
+		for _, pool := range pools {
+			linked := 0
+			for _, c := range pool.Clients {
+				if c.Backend != 0 && strings.HasPrefix(c.Address, "127.0.0.1:") {
+					linked++
+				}
+			}
+			if fmt.Sprint(pool.Role, " ", pool.Busy, len(pool.Clients)) == want && linked == pool.Busy {
+				return nil
+			}
+		}
+		return errors.Join(err, fmt.Errorf("got %+v, want %s", pools, want))
+	})
+}
+
+func (p *tenantTest) checkAbandonedQueries(t *testing.T) {
+	p.tend(t)
+	mustAsk(t, p.admin, lockAll)
+	defer mustAsk(t, p.admin, unlockAll)
+	const blocked = "select count(*) from pg_locks where not granted"
+	direct, err := p.d.connect(t.Context(), p.d.Target, "reports", "secret", "postgres")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pooled := p.mustConnect(t, "dbname=postgres")
+	for _, conn := range []*pgconn.PgConn{direct, pooled} {
+		conn.Exec(t.Context(), "select pg_advisory_xact_lock(1)")
+	}
+	p.awaitAnswer(t, blocked, "2")
+	p.k.follow(t.Context(), nil)
+	direct.Conn().Close()
+	pooled.Conn().Close()
+	p.awaitAnswer(t, "select usename from pg_stat_activity where wait_event = 'advisory'", "reports")
+}
+
+// awaitSetting waits until a client has a setting. With a nil client, each attempt has a new one.
+func (p *tenantTest) awaitSetting(t *testing.T, client *pgconn.PgConn, name, want string) {
+	t.Helper()
+	until(t, func() (err error) {
+		conn := client
+		if conn == nil || conn.IsClosed() {
+			if conn, err = p.connect(t, ""); err != nil {
+				return err
+			}
+			defer conn.Close(t.Context())
+		}
+		rows, err := query(t.Context(), conn, "select current_setting('"+name+"') as value")
+		if err == nil && rows[0]["value"] != want {
+			err = fmt.Errorf("%s is %s, want %s", name, rows[0]["value"], want)
+		}
+		return err
+	})
+}
+
+func (p *tenantTest) checkChangedSettings(t *testing.T) {
+	p.tend(t)
+	old := p.mustConnect(t, "")
+	mustAsk(t, old, "select")
+	mustAsk(t, p.admin, "alter role shop set timezone = 'Asia/Tokyo'; alter role shop set work_mem = '7MB'")
+	p.awaitSetting(t, nil, "timezone", "Asia/Tokyo")
+	p.awaitSetting(t, nil, "work_mem", "7MB")
+	backend := mustAsk(t, old, "select pg_backend_pid()")
+	if err := p.k.renew(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	p.awaitAnswer(t, "select count(*) from pg_stat_activity where pid = "+backend, "0")
+	mustAsk(t, old, "select")
+}
+
+func (p *tenantTest) checkFullDisk(t *testing.T) {
+	p.tend(t)
+	const name = "default_transaction_read_only"
+	for _, value := range []string{"on", "off"} {
+		old := p.mustConnect(t, "")
+		mustAsk(t, old, "select")
+		mustAsk(t, p.admin, "alter system set "+name+" = "+value)
+		mustAsk(t, p.admin, "select pg_reload_conf()")
+		p.awaitSetting(t, old, name, value)
+		p.awaitSetting(t, nil, name, value)
+	}
+}
+
+func (p *tenantTest) checkSecondHost(t *testing.T) {
+	second := &tenantTest{d: p.d, k: &keeper{dir: t.TempDir(), log: slog.New(slog.DiscardHandler)}, admin: p.admin}
+	t.Cleanup(second.k.stop)
+	p.d.Members = []string{p.d.Target, "127.0.0.2:5432"}
+	second.d.Members, second.d.Self, second.d.Listen = p.d.Members, p.d.Members[1], "127.0.0.2"
+	p.tend(t)
+	second.tend(t)
+	even := p.k.evenShare(p.d)
+	stop := p.crowd(t, "", 100)
+	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, even*3/2, even*2), "t")
+	stopSecond := p.crowd(t, "host=127.0.0.2 user=reports", 100)
+	p.awaitAnswer(t, fmt.Sprintf("select count(*) = 2 and bool_and(n between %d and %d) from (%s group by usename) c (n)",
+		even-5, even, countClients), "t")
+	stop()
+	stopSecond()
+
+	// A load balancer gives the cancel request to the other pooler.
+	conn := p.mustConnect(t, "")
+	sleeping := conn.Exec(t.Context(), "select pg_sleep(100)")
+	p.awaitAnswer(t, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'", "1")
+	other, err := p.mustConnect(t, "host=127.0.0.2").Hijack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	other.PID, other.SecretKey = conn.PID(), conn.SecretKey()
+	canceler, err := pgconn.Construct(other)
+	if err == nil {
+		defer canceler.Close(t.Context())
+		err = canceler.CancelRequest(t.Context())
+	}
+	if got, _ := errors.AsType[*pgconn.PgError](sleeping.Close()); err != nil || got == nil || got.Code != "57014" {
+		t.Errorf("the statement has ended with %v, and its cancellation with %v", got, err)
+	}
+}
