@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"time"
 
 	"ferryman/model"
@@ -53,6 +54,9 @@ func (k *keeper) listPools(ctx context.Context) (all []Pool, err error) {
 	}
 	for _, c := range shown["CLIENTS"] {
 		name, waited := poolName{c["database"], c["user"]}, time.Duration(c.number("wait"))*time.Second+time.Duration(c.number("wait_us"))*time.Microsecond
+		if !strings.HasPrefix(c["state"], "waiting") { // the columns then have the time since its last request
+			waited = 0
+		}
 		clients[name] = append(clients[name], PoolClient{net.JoinHostPort(c["addr"], c["port"]), c["application_name"],
 			backends[c["link"]], model.Duration(waited.Round(time.Millisecond))})
 	}

@@ -127,7 +127,7 @@ func (p *tenantTest) awaitPools(t *testing.T, want string) {
 		for _, pool := range pools {
 			linked := 0
 			for _, c := range pool.Clients {
-				if c.Backend != 0 && strings.HasPrefix(c.Address, "127.0.0.1:") {
+				if c.Backend != 0 && c.Waiting == 0 && strings.HasPrefix(c.Address, "127.0.0.1:") {
 					linked++
 				}
 			}
