@@ -80,11 +80,19 @@ func wantsTemporaryHost(c *facts.Cluster) bool {
 func claimTemporaryHost(c *facts.Cluster, p *proposal) {
 	n := firstNode(c.Serving, func(n upgrade.Node) bool {
 		_, created := c.View.Hosts.Provisioner.Host(n.Name())
-		return n.Suffrage == "" && created && len(n.Member.Services) == 1 && !n.Primary && !c.Steps.HasServiceSteps(n.ID())
+		return n.Suffrage == "" && created && !wasMember(c, n.Name()) && len(n.Member.Services) == 1 && !n.Primary && !c.Steps.HasServiceSteps(n.ID())
 	})
 	if n != nil && c.State.Accepted != nil && hasDesiredNodes(c, 1) && anySchedule(c, backupSchedule.lacksRoom) {
 		p.transition(model.Transition{Kind: model.TransitionTemporary, Node: n.ID()})
 	}
+}
+
+// wasMember reports whether a host has been in the cluster before. It may have data that its agent
+// has yet to report, and a temporary host is destroyed without a look at them.
+func wasMember(c *facts.Cluster, name string) bool {
+	r := c.State.Recovered
+	return slices.ContainsFunc(c.State.RetiredHosts, func(h model.RetiredHost) bool { return h.Name == name }) ||
+		r != nil && slices.ContainsFunc(r.Without, func(f model.Former) bool { return f.Name == name })
 }
 
 // manageTemporaryHost installs the database's programs on n, and removes n after its work.

@@ -49,12 +49,15 @@ func TestVerificationOnATemporaryHost(t *testing.T) {
 	for range 3 {
 		failedToInstall.failed(model.OpSwitch, "n4", nil)
 	}
+	returning := joining(withoutRoom().created(model.HostJoined, "", "n4"))
+	returning.s.RetiredHosts = []model.RetiredHost{{Node: "former", Name: "n4", Kept: "it was the primary"}}
 	const request, check = "request-hosts 4 remove [] lost []", "backup-verify n2"
 	try(t, []row{
 		{"a host is requested", withoutRoom(), request, "backup hosts"},
 		{"a node with room is preferred", withoutRoom().instance("n3", func(in *instance) { in.Room.Scratch = 1 << 30 }), "backup-verify n3", ""},
 		{"the new host is claimed before it is admitted", joining(withoutRoom().created(model.HostJoined, "", "n4")), "temporary n4", ""},
 		{"an operator's host is not claimed", joining(withoutRoom()), "admit n4; " + check, ""},
+		{"nor is a former member's, which may have data", returning, "admit n4; " + check, ""},
 		{"nor is a host that the cluster needs", joining(withoutRoom().document(nodes(4)).created(model.HostJoined, "", "n4")),
 			"admit n4; request-hosts 5 remove [] lost []", ""},
 		{"the programs are installed first", uninstalled(), "switch n4 1", "backup"},

@@ -61,7 +61,7 @@ func (r restore) place(workers []backupWorker) (placement, *model.Wait) {
 			}
 		} else if gate := disruption.Preview(c, disruption.Action{Kind: disruption.Replace, Node: w.ID(), Size: size}); !gate.Open() {
 			why = gate.Reason // the replica would be given up for a copy that cannot be used
-		} else if c.State.IsSuperseded(w.ID()) && facts.PrimaryHealthy(c) && !r.Consent.Covers(model.CostLostWrites) {
+		} else if c.State.IsSuperseded(w.ID()) && facts.PrimaryHealthy(c) {
 			why = w.Name() + " still has the writes that the last restore has undone; wait until it is a replica"
 		} else if c.IsOnlyConfirmer(w.Node) && !r.Consent.Covers(model.CostLostWrites) {
 			why = "no replica but " + w.Name() + " has all commits; repeat the restore, which asks for consent"

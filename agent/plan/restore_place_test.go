@@ -15,6 +15,7 @@ func TestRestoreWithoutRoomChoosesItsNode(t *testing.T) {
 	small := func(in *instance) { in.Room.InPlace = 1 << 29 }
 	superseded := withoutRoom()
 	superseded.s.Superseded = []model.NodeID{"n2"}
+	superseded.s.Restore = &model.Restore{Phase: model.RestorePreparing, Consent: model.ConsentTo(model.CostLostWrites)}
 	required := withoutRoom().document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired })
 	alone := func(costs ...model.CostKind) *sit {
 		x := withoutRoom().document(func(d *model.Document) { d.Nodes, d.Database.Durability = 2, model.DurabilityRequired }).

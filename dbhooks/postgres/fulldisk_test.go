@@ -20,7 +20,7 @@ func canMount(t *testing.T) bool {
 	if os.Getenv(marker) != "" {
 		return true
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), marker+"=1")
 	const id = 1000 // not the user "nobody", which appears to own the files of all unmapped users
 	cmd.SysProcAttr = &syscall.SysProcAttr{
@@ -32,6 +32,8 @@ func canMount(t *testing.T) bool {
 		t.Skipf("needs user namespaces: %v", err)
 	} else if err != nil {
 		t.Fatalf("%v:\n%s", err, output)
+	} else if strings.Contains(string(output), "--- SKIP") { // which must not pass for a success
+		t.Skipf("%s", output)
 	}
 	return false
 }

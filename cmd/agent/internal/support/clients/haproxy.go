@@ -122,10 +122,8 @@ type HAProxy struct {
 	Poolers bool
 }
 
-// Config returns the configuration for the databases at the given HOST:PORT addresses.
-func (h HAProxy) Config(addresses []string) (string, error) { return h.listing(addresses, 0) }
-
-// listing is like Config, with the poolers if poolerPort is not zero.
+// listing returns the configuration for the databases at the given HOST:PORT addresses, and for
+// their poolers if poolerPort is not zero.
 func (h HAProxy) listing(addresses []string, poolerPort int) (string, error) {
 	var resolvers string
 	servers := func(port string) (lines string) {
@@ -153,8 +151,8 @@ const minSlots = 16
 func (h HAProxy) ConfigFor(s model.State) (string, error) {
 	addresses, name := Endpoints(s), s.DNSPolicy().Members
 	var poolerPort int
-	if policy := s.PoolerPolicy(); h.Poolers {
-		poolerPort = policy.Port
+	if h.Poolers {
+		poolerPort = s.PoolerPolicy().Port
 	}
 	if name == "" || len(addresses) == 0 {
 		return h.listing(addresses, poolerPort)

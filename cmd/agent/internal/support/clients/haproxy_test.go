@@ -15,7 +15,7 @@ func TestHAProxyNamesThePortForClients(t *testing.T) {
 			"b": {Services: []model.Service{{Address: "gone:6379"}}, Want: model.WantLeaving},
 		}}
 		s.Accepted.Document.Database.TLS.Port = port
-		got, err := HAProxy{Bind: "127.0.0.1", Port: 5000, CheckPort: 8008}.Config(Endpoints(s))
+		got, err := HAProxy{Bind: "127.0.0.1", Port: 5000, CheckPort: 8008}.ConfigFor(s)
 		if err != nil || strings.Count(got, want) != 2 || strings.Contains(got, "gone") {
 			t.Errorf("got %v, want only %q in both backends:\n%s", err, want, got)
 		}
@@ -29,7 +29,7 @@ func TestHAProxyExamplesMatchThePrintedConfiguration(t *testing.T) {
 		port                    uint16
 	}{{"haproxy.cfg", "6379", "1MiB", 6380}, {"postgresql/haproxy.cfg", "5432", "16MB", 5000}} {
 		hosts := strings.Fields(strings.ReplaceAll("n1@ n2@ n3@", "@", ".example.com:"+c.databasePort))
-		printed, err := HAProxy{Bind: "127.0.0.1", Port: c.port, CheckPort: 8008}.Config(hosts)
+		printed, err := HAProxy{Bind: "127.0.0.1", Port: c.port, CheckPort: 8008}.listing(hosts, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
