@@ -169,12 +169,14 @@ func backupRequestCommand(use, short, long string, kind func() model.RequestKind
 			}
 			return k.With(c, func(client *rpc.ControlClient) error {
 				st, err := runBackupRequest(c, &k, client, request, 0)
-				if result := st.Outcome.Result.Backup; err == nil && result != nil {
-					if result.Checked {
-						cli.Say(c, "checked, not restored: no node has room for a copy; set database.verify_dir on one to allow a test restore")
-					}
-					_, err = fmt.Fprintln(c.OutOrStdout(), result.Backup)
+				if err != nil || st.Outcome.Result.Backup == nil {
+					return err
 				}
+				result := st.Outcome.Result.Backup
+				if result.Checked {
+					cli.Say(c, "checked, not restored: no node has room for a copy; set database.verify_dir on one to allow a test restore")
+				}
+				_, err = fmt.Fprintln(c.OutOrStdout(), result.Backup)
 				return err
 			})
 		}}
