@@ -208,9 +208,9 @@ type MajorArgs struct {
 	// reserve.
 	Primary bool `json:"primary,omitempty"`
 	Reserve bool `json:"reserve,omitempty"`
-	// Redundant reports that MajorUpgrade.Source keeps all that a replica of the undone version can
-	// have. It requires FormatInPlace.
-	Redundant bool `json:"redundant,omitempty"`
+	// Kept is how far the undone version's data extend that MajorUpgrade.Source preserves, if that
+	// is another node. It requires FormatInPlace.
+	Kept Place `json:"kept,omitzero"`
 }
 
 // ReserveStatus is what a reserve reports of itself.

@@ -234,7 +234,9 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 		p.attempt(c, m.staging(n, complete), m.FirstStep)
 	case stage == model.StageObsolete:
 		st := m.step(model.OpMajorReset, n.ID(), complete)
-		st.Args.Major.Redundant = c.State.Format >= model.FormatInPlace && m.In(model.MajorUndone) && !m.Undo.Alone && n.ID() != m.Source
+		if c.State.Format >= model.FormatInPlace && m.In(model.MajorUndone) && !m.Undo.Alone && n.ID() != m.Source {
+			st.Args.Major.Kept = m.Checkpoint
+		}
 		p.attempt(c, st, m.FirstStep)
 	case stage == model.StageUpgraded && (n.ID() != m.Source || !m.isAnyReplicaLate()):
 		attempt(model.OpMajorClean, m.To)

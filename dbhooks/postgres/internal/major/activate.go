@@ -201,13 +201,14 @@ func (j *job) reset(ctx context.Context) error {
 	}
 	runs := strconv.Itoa(goal.Major())
 	program, err := binaries.InRelease(j.Args.Home, runs)
-	// A reserve and a replica have only copies of the primary's rows.
-	replica := j.Args.Major.Redundant && fsutil.HasAny(j.path, control.StandbySignal) && j.condition.Divergence() == ""
-	if err == nil && (j.record.Stage == datadir.UpgradeReserve || replica) {
+	if err == nil && j.record.Stage == datadir.UpgradeReserve { // it has only copies of the primary's rows
 		err = datadir.MarkExpendable(j.path)
 	}
 	if err == nil {
 		err = j.settleFiles(ctx)
+	}
+	if err == nil && j.isKeptElsewhere() {
+		err = datadir.MarkExpendable(j.path)
 	}
 	if err == nil {
 		j.result.SetAside, err = j.setAside(ctx)
@@ -222,6 +223,14 @@ func (j *job) reset(ctx context.Context) error {
 	j.condition.SetDiverged("")
 	j.record = datadir.Upgrade{ID: j.Args.Major.Upgrade, Runs: runs}
 	return j.enter(datadir.UpgradeNone)
+}
+
+// isKeptElsewhere reports whether the stopped data are those of a replica, and another node
+// preserves all of their WAL. A former primary that has not been rewound can have writes of its own.
+func (j *job) isKeptElsewhere() bool {
+	own, err := j.data.Inspect(j.path)
+	kept := j.Args.Major.Kept
+	return err == nil && fsutil.HasAny(j.path, control.StandbySignal) && own.IsWithin(kept.History, kept.Position)
 }
 
 // settleFiles leaves one whole database in the data directory, and no other files of the upgrade.

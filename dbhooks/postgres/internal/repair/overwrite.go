@@ -125,9 +125,8 @@ func (c *Clone) findWrites(ctx context.Context, own wal.Lineage) error {
 		now.Close()
 		c.Primary.Lineage = now.Lineage
 	}
-	switch kept := c.Args.Kept; {
-	case c.Primary != nil && c.Primary.Lineage.Contains(own.History(), own.LSN),
-		wal.SameHistory(kept.History, own.History()) && uint64(own.LSN) <= kept.Position:
+	switch {
+	case c.Primary != nil && c.Primary.Lineage.Contains(own.History(), own.LSN), own.IsWithin(c.Args.Kept.History, c.Args.Kept.Position):
 		return nil
 	case c.Args.AfterRestore:
 		return c.Repository.KeepWAL(ctx, own, c.Args.Damaged)

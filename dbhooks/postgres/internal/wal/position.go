@@ -41,6 +41,11 @@ type Position struct {
 // within one history.
 func (p Position) History() string { return p.Names.History(p.System, p.Timeline) }
 
+// IsWithin reports whether WAL that ends at position of history contains all WAL up to p.
+func (p Position) IsWithin(history string, position uint64) bool {
+	return SameHistory(history, p.History()) && uint64(p.LSN) <= position
+}
+
 // String returns the LSN and the timeline, for messages.
 func (p Position) String() string { return fmt.Sprintf("LSN %s on timeline %d", p.LSN, p.Timeline) }
 

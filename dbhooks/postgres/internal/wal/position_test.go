@@ -235,3 +235,16 @@ func TestWALContinuesAfterAnOverwrittenRecord(t *testing.T) {
 		}
 	}
 }
+
+func TestPositionIsWithin(t *testing.T) {
+	own := Position{System: "7", Timeline: 2, LSN: 100, Names: TimelineNames{2: "a"}}
+	for _, c := range []struct {
+		history  string
+		position uint64
+		want     bool
+	}{{"7/2/a", 100, true}, {"7/2/", 101, true}, {"7/2/a", 99, false}, {"7/2/b", 200, false}, {"7/3/c", 200, false}, {"", 200, false}} {
+		if got := own.IsWithin(c.history, c.position); got != c.want {
+			t.Errorf("IsWithin(%q, %d) = %t", c.history, c.position, got)
+		}
+	}
+}
