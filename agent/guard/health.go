@@ -125,6 +125,15 @@ func failureCode(r *http.Request) int {
 	return http.StatusServiceUnavailable
 }
 
+// poolerFailureCode is like failureCode, but keeps returning 404. A stopping pooler lets transactions
+// finish, so HAProxy must end only the sessions of a host that does not answer.
+func poolerFailureCode(r *http.Request) int {
+	if strings.HasPrefix(r.Header.Get("X-Haproxy-Server-State"), "NOLB") {
+		return http.StatusNotFound
+	}
+	return failureCode(r)
+}
+
 // allowReadOnly reports whether r uses a read-only method. If not, it sends an error response.
 func allowReadOnly(w http.ResponseWriter, r *http.Request) bool {
 	switch r.Method {

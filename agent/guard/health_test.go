@@ -230,3 +230,13 @@ func TestOnlyTheFirstFailedCheckDrains(t *testing.T) {
 		}
 	}
 }
+
+func TestAStoppingPoolerKeepsDraining(t *testing.T) {
+	t.Parallel()
+	for state, want := range map[string]int{"": 503, "UP; name=poolers/n1": 404, "NOLB;": 404, "DOWN;": 503} {
+		r := &http.Request{Header: http.Header{"X-Haproxy-Server-State": {state}}}
+		if got := poolerFailureCode(r); got != want {
+			t.Errorf("%q: got %d, want %d", state, got, want)
+		}
+	}
+}

@@ -89,7 +89,7 @@ func (p *patroni) handler() http.Handler {
 	}
 	mux.HandleFunc("/pooler", func(w http.ResponseWriter, r *http.Request) { // it does not need the local database
 		if allowReadOnly(w, r) && !(p.topology().Pooler && pgbouncer.TakesClients(r.Context(), p.poolerDir)) {
-			http.Error(w, "the pooler is not running, or its host is about to go down", http.StatusServiceUnavailable)
+			http.Error(w, "the pooler is not running, or its host is about to go down", poolerFailureCode(r))
 		}
 	})
 	mux.HandleFunc("/liveness", p.liveness)

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// PgBouncer has no limit across databases or hosts. The keeper therefore keeps moving the two
-// limits that it has, for each pool and for each database, so that the present demand fits.
+// PgBouncer has no limit across databases or hosts. The keeper therefore keeps moving the limits
+// that it has, for each pool, database and role, so that the present demand fits.
 
 // demandMemory is how quickly a pool's demand is forgotten, so that a burst does not have to wait
 // for the limits to rise again.
@@ -88,10 +88,11 @@ func (b *budget) measure(pools []row, limit func(poolName) int, now time.Time) {
 // therefore has extra more.
 func (b *budget) settings(share, extra int) map[string]string {
 	var pools []int
-	databases := map[string]int{}
+	databases, roles := map[string]int{}, map[string]int{}
 	for name, demand := range b.demands {
 		pools = append(pools, int(demand+0.5))
 		databases[name.database] += int(demand + 0.5)
+		roles[name.role] += int(demand + 0.5)
 	}
 	// A busy connection passes from client to client, and is closed only for its age.
 	idle, lifetime := usualIdle, usualLifetime
@@ -99,10 +100,11 @@ func (b *budget) settings(share, extra int) map[string]string {
 		idle, lifetime = time.Second/10, time.Second/2
 	}
 	return map[string]string{
-		"default_pool_size":   fmt.Sprint(level(share, pools)),
-		"max_db_connections":  fmt.Sprint(level(share, slices.Collect(maps.Values(databases))) + extra),
-		"server_idle_timeout": fmt.Sprint(idle.Seconds()),
-		"server_lifetime":     fmt.Sprint(lifetime.Seconds()),
+		"default_pool_size":    fmt.Sprint(level(share, pools)),
+		"max_db_connections":   fmt.Sprint(level(share, slices.Collect(maps.Values(databases))) + extra),
+		"max_user_connections": fmt.Sprint(level(share, slices.Collect(maps.Values(roles)))),
+		"server_idle_timeout":  fmt.Sprint(idle.Seconds()),
+		"server_lifetime":      fmt.Sprint(lifetime.Seconds()),
 	}
 }
 
@@ -110,7 +112,7 @@ func (b *budget) settings(share, extra int) map[string]string {
 func (k *keeper) applyBudget(ctx context.Context, d Directive) error {
 	b, extra := &k.budget, 0
 	if k.lookup.fallback {
-		extra = lookupConnections
+		extra = lookupConnections + k.lookup.stuck
 	}
 	wanted := b.settings(shareOf(k.evenShare(d), len(d.Members), b.wants, b.others), extra)
 	for name, value := range wanted {

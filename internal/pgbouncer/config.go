@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
 	"maps"
 	"math"
 	"net"
@@ -15,6 +17,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"ferryman/model"
@@ -149,6 +152,8 @@ func oneLine(sql string) string { return strings.Join(strings.Fields(sql), " ") 
 // findings are the inputs of the configuration that do not come from the agent.
 type findings struct {
 	version string // of PgBouncer; it may be unknown
+	// ignoresClients is as in server.
+	ignoresClients bool
 	limits
 	members []netip.Addr
 	// lookupPassword is that of LookupRole, or empty for the agents' role.
@@ -156,16 +161,24 @@ type findings struct {
 	databases      []string
 	// roles are those that have had settings. A reload resets no role that it omits.
 	roles []string
+	// stuckLookups are on a former primary, and must not keep later logins waiting.
+	stuckLookups int
 }
 
 // databaseLines returns the section [databases]. Each line names the role for the lookup, because a
 // reload does not apply a change of the global setting to a database that is in use.
 func (f findings) databaseLines(server, role string, limits map[string]int) string {
 	var b strings.Builder
+	if !f.ignoresClients {
+		server += " connect_query='" + watchClient + "'"
+	}
 	if server += " auth_user=" + role; role == LookupRole {
 		server += " auth_dbname=" + LookupRole
 	}
 	fmt.Fprintf(&b, "* = %s\n", server)
+	if role == LookupRole {
+		fmt.Fprintf(&b, "%s = %s max_db_connections=%d\n", role, server, lookupConnections+f.stuckLookups)
+	}
 	for _, name := range f.databases {
 		fmt.Fprintf(&b, "%s = %s", name, server)
 		if role == LookupRole {
@@ -249,13 +262,13 @@ func (d Directive) files(dir string, f findings) (map[string]string, error) {
 	if password == "" {
 		role, password, authQuery = d.Role, d.Password, oneLine(superuserQuery)
 	}
-	lookup := fmt.Sprint("max_user_connections=", lookupConnections)
-	if f.version != "" && !isOldest(f.version) { // no command ends a login whose lookup hangs on a dead host
+	lookup := fmt.Sprintf("pool_size=%d max_user_connections=%[1]d", lookupConnections+f.stuckLookups)
+	if f.version != "" && !isOldest(f.version) { // before 1.26, this ends a lookup that hangs on a dead host
 		lookup += " query_timeout=5"
 	}
 	peers, id := d.peers()
 	config := fmt.Sprintf(configTemplate, sha256.Sum256(certificate), f.databaseLines("host="+host+" port="+port, role, d.DatabaseLimits),
-		resetQuery(f.version), role, lookup, d.listenAddresses(own), d.Port, filepath.Clean(dir), f.pool, authQuery,
+		f.resetQuery(), role, lookup, d.listenAddresses(own), d.Port, filepath.Clean(dir), f.pool, authQuery,
 		d.CertificateFile, int(d.MaxWait.Std().Seconds()), f.share+lookupConnections, f.idle.Seconds(), d.roleLines(f),
 		peers, id, usualLifetime.Seconds())
 	return map[string]string{
@@ -267,8 +280,13 @@ func (d Directive) files(dir string, f findings) (map[string]string, error) {
 // Ferryman. Nothing will follow the demand, so the pools that are in use get equal parts.
 func (d Directive) StandaloneFiles(ctx context.Context, running, dir string) (map[string]string, error) {
 	config, _ := os.ReadFile(filepath.Join(running, ConfigName)) // missing if PgBouncer has never started
-	connections := cmp.Or(d.ask(ctx, d.Target).connections, usualConnections)
-	f := findings{limits: divide(connections, len(d.Members), d.countPools(ctx, running)), members: d.resolveMembers(ctx)}
+	primary := d.ask(ctx, d.Target)
+	pools, err := d.countPools(ctx, running)
+	if err != nil {
+		return nil, fmt.Errorf("cannot count PgBouncer's pools: %w; try again, or stop the unit ferryman-pooler", err)
+	}
+	f := findings{limits: divide(cmp.Or(primary.connections, usualConnections), len(d.Members), pools),
+		members: d.resolveMembers(ctx), ignoresClients: primary.ignoresClients}
 	if strings.Contains(string(config), "auth_dbname="+LookupRole) {
 		f.lookupPassword = d.lookupPassword()
 		databases, _ := d.tryLookup(ctx, f.lookupPassword) // the others get the general lookup
@@ -279,21 +297,23 @@ func (d Directive) StandaloneFiles(ctx context.Context, running, dir string) (ma
 }
 
 // countPools returns how many pools of the PgBouncer in dir are in use, or zero if it does not run.
-func (d Directive) countPools(ctx context.Context, dir string) (used int) {
+func (d Directive) countPools(ctx context.Context, dir string) (used int, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, consoleTimeout)
 	defer cancel()
 	conn, err := openConsole(ctx, dir, d.Port)
-	if err != nil {
-		return 0
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
+		return 0, nil
+	} else if err != nil {
+		return 0, err
 	}
 	defer conn.Close(ctx)
-	pools, _ := query(ctx, conn, "SHOW POOLS") // it may have stopped
+	pools, err := query(ctx, conn, "SHOW POOLS")
 	for _, p := range pools {
 		if d.isForClients(p) && p.number("cl_active", "cl_waiting", "sv_active", "sv_idle", "sv_used") > 0 {
 			used++
 		}
 	}
-	return used
+	return used, err
 }
 
 // isForClients reports whether a row of the console is neither about itself nor about a lookup.

@@ -20,6 +20,10 @@ func (r row) number(columns ...string) (sum int) {
 	return sum
 }
 
+// isObsolete reports whether a row of SHOW SERVERS is a connection that serves a client, and was
+// opened before the target changed or the pools were renewed.
+func (r row) isObsolete() bool { return r["close_needed"] == "1" && r["link"] != "" }
+
 // query runs one command, in the simple protocol that PgBouncer's console requires.
 func query(ctx context.Context, conn *pgconn.PgConn, command string) (rows []row, err error) {
 	results, err := conn.Exec(ctx, command).ReadAll()

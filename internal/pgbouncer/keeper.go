@@ -213,15 +213,16 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 	if status.Paused = d.Pause != 0 && time.Now().Before(k.pauseEnds); status.Paused && !paused {
 		return status, errors.Join(failed, k.beginPause(ctx))
 	}
-	if !status.Paused {
+	if !status.Paused && !k.moved { // dropTransactions would take the renewed connections for former ones
 		failed = errors.Join(failed, k.renewPools(ctx))
 	}
-	failed = errors.Join(failed, k.count(ctx, d, &status), k.applyBudget(ctx, d), k.trackBackends(ctx))
+	failed = errors.Join(failed, k.count(ctx, d, &status), k.applyBudget(ctx, d), k.trackLookups(ctx, d))
+	status.LongestWait = max(status.LongestWait, model.Duration(k.lookup.longestWait().Truncate(time.Second)))
 	if paused && !status.Paused {
 		_, err = k.process.run(ctx, k.dir, "RESUME")
 	}
 	if k.moved && !status.Paused {
-		err = errors.Join(err, k.dropTransactions(ctx))
+		err = errors.Join(err, k.dropTransactions(ctx, d))
 	}
 	return status, errors.Join(failed, err)
 }
@@ -265,7 +266,8 @@ func (k *keeper) load(ctx context.Context, d Directive) error {
 	k.roles = d.configuredRoles(k.roles)
 	k.listDatabases(slices.Collect(maps.Keys(d.DatabaseLimits)))
 	f := findings{limits: divide(cmp.Or(k.server.connections, usualConnections), len(d.Members), 1),
-		members: k.members, databases: k.databases, roles: k.roles}
+		members: k.members, databases: k.databases, roles: k.roles, stuckLookups: k.lookup.stuck,
+		ignoresClients: k.server.ignoresClients}
 	if k.process != nil {
 		f.version = k.process.version
 	} else if d.needsLookup() && k.lookup.tried.IsZero() {
@@ -335,12 +337,12 @@ func (k *keeper) releaseSessions() {
 
 // dropTransactions disconnects the clients that are in a transaction on a former primary. Its host
 // may be dead, and would keep them waiting until TCP gives up.
-func (k *keeper) dropTransactions(ctx context.Context) error {
+func (k *keeper) dropTransactions(ctx context.Context, d Directive) error {
 	servers, err := k.process.run(ctx, k.dir, "SHOW SERVERS")
 	if err != nil {
 		return err
 	}
-	servers = slices.DeleteFunc(servers, func(s row) bool { return s["close_needed"] != "1" || s["link"] == "" })
+	servers = slices.DeleteFunc(servers, func(s row) bool { return !s.isObsolete() || !d.isForClients(s) })
 	clients, err := k.process.run(ctx, k.dir, "SHOW CLIENTS")
 	for _, s := range servers { // errors are ignored, because the client may have left
 		if isOldest(k.process.version) { // it can only disconnect and pause a whole database

@@ -1,6 +1,7 @@
 package pgbouncer
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -164,6 +165,38 @@ type lookup struct {
 	// fallback reports that PgBouncer uses the agents' role instead.
 	fallback bool
 	refusal  error
+	// running has the beginning of each lookup on the present target. stuck counts those on former
+	// ones, which no command can end if that host has died.
+	running map[string]time.Time
+	stuck   int
+}
+
+// trackLookups notes the lookups that are in progress.
+func (k *keeper) trackLookups(ctx context.Context, d Directive) error {
+	servers, err := k.process.run(ctx, k.dir, "SHOW SERVERS")
+	if err != nil {
+		return err
+	}
+	l, earlier, now := &k.lookup, k.lookup.running, time.Now()
+	l.running, l.stuck = map[string]time.Time{}, 0
+	for _, s := range servers {
+		if id := s["ptr"] + s["link"] + s["request_time"]; s["link"] != "" && !d.isForClients(s) {
+			began, seen := earlier[id]
+			if l.running[id] = cmp.Or(began, now); seen && s.isObsolete() {
+				l.running[id], l.stuck = now, l.stuck+1
+			}
+		}
+	}
+	return nil
+}
+
+// longestWait returns the age of the oldest lookup. From 1.26 on, PgBouncer reports no waiting time
+// for the logins that are queued behind it.
+func (l *lookup) longestWait() (longest time.Duration) {
+	for _, began := range l.running {
+		longest = max(longest, time.Since(began))
+	}
+	return longest
 }
 
 // needsLookup reports whether LookupRole should work. Without rules, the pooler admits nobody, and

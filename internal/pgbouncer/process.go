@@ -28,7 +28,7 @@ var versionLine = regexp.MustCompile(`PgBouncer (\d+\.\d+\S*)`)
 
 // Find returns the path and version of a PgBouncer that is new enough.
 func Find(ctx context.Context) (path, version string, err error) {
-	const remedy = "install the package pgbouncer 1.23 or later, from Debian 13 or PostgreSQL's own repositories"
+	const remedy = "install the package pgbouncer 1.23.1 or later, from Debian 13 or PostgreSQL's own repositories"
 	if path, err = exec.LookPath("pgbouncer"); err != nil { // an ordinary user's PATH lacks sbin
 		if path, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
 			return "", "", errors.New("PgBouncer is not installed; " + remedy)
@@ -39,8 +39,8 @@ func Find(ctx context.Context) (path, version string, err error) {
 	if m == nil {
 		return "", "", fmt.Errorf("%s does not print its version (%v: %s); %s", path, err, model.Brief(string(out)), remedy)
 	}
-	if model.PoolerIsBefore(m[1], 23, 0) {
-		return "", m[1], fmt.Errorf("%s is PgBouncer %s, which cannot pool prepared statements and stop gracefully; %s", path, m[1], remedy)
+	if model.PoolerIsBefore(m[1], 23, 1) {
+		return "", m[1], fmt.Errorf("%s is PgBouncer %s, which cannot reload and stop without disconnecting clients; %s", path, m[1], remedy)
 	}
 	return path, m[1], nil
 }

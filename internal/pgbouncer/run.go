@@ -190,6 +190,9 @@ func (c *Client) Send(ctx context.Context, d Directive) (status model.PoolerStat
 // Pools returns the pools that have clients or server connections.
 func (c *Client) Pools(ctx context.Context) (pools []Pool, err error) {
 	err = c.call(ctx, http.MethodGet, "pools", nil, &pools)
+	if errors.As(err, new(*json.UnmarshalTypeError)) {
+		err = errors.New("it still runs an earlier release, and restarts after the last agent's upgrade; see `ferryman status`")
+	}
 	return pools, err
 }
 

@@ -5,13 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // tend runs the keeper as Run would, until the test ends.
@@ -74,7 +79,7 @@ func TestTenantsShareTheConnections(t *testing.T) {
 	}{
 		{"quiet tenants", p.checkQuietTenants}, {"busy tenants", p.checkBusyTenants}, {"limits", p.checkLimits},
 		{"abandoned queries", p.checkAbandonedQueries}, {"changed settings", p.checkChangedSettings},
-		{"full disk", p.checkFullDisk}, {"a second host", p.checkSecondHost},
+		{"full disk", p.checkFullDisk}, {"a second host", p.checkSecondHost}, {"lost primary", p.checkLostPrimary},
 	} {
 		if !t.Run(scenario.name, scenario.run) {
 			return
@@ -153,7 +158,6 @@ func (p *tenantTest) checkAbandonedQueries(t *testing.T) {
 		conn.Exec(t.Context(), "select pg_advisory_xact_lock(1)")
 	}
 	p.awaitAnswer(t, blocked, "2")
-	p.k.follow(t.Context(), nil)
 	direct.Conn().Close()
 	pooled.Conn().Close()
 	p.awaitAnswer(t, "select usename from pg_stat_activity where wait_event = 'advisory'", "reports")
@@ -239,4 +243,76 @@ func (p *tenantTest) checkSecondHost(t *testing.T) {
 	if got, _ := errors.AsType[*pgconn.PgError](sleeping.Close()); err != nil || got == nil || got.Code != "57014" {
 		t.Errorf("the statement has ended with %v, and its cancellation with %v", got, err)
 	}
+}
+
+// forward relays connections to the server, and drops all that arrives once lost is set.
+func (p *tenantTest) forward(t *testing.T, lost *atomic.Bool) (address string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tasks sync.WaitGroup
+	t.Cleanup(func() { listener.Close(); tasks.Wait() })
+	relay := func(from, to net.Conn) {
+		defer context.AfterFunc(t.Context(), func() { from.Close() })()
+		defer to.Close()
+		for buffer := make([]byte, 1<<14); ; {
+			n, err := from.Read(buffer)
+			if err != nil {
+				return
+			} else if !lost.Load() {
+				_, _ = to.Write(buffer[:n]) // the other direction notices an error
+			}
+		}
+	}
+	target := p.d.Target
+	tasks.Go(func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			if server, err := net.Dial("tcp", target); err == nil {
+				tasks.Go(func() { relay(client, server) })
+				tasks.Go(func() { relay(server, client) })
+			}
+		}
+	})
+	return listener.Addr().String()
+}
+
+// checkLostPrimary changes the target while all lookups hang on the former one.
+func (p *tenantTest) checkLostPrimary(t *testing.T) {
+	var lost atomic.Bool
+	next, login := p.d.Target, p.loginOf("")
+	p.d.Target = p.forward(t, &lost)
+	ctx, cancel := context.WithCancel(t.Context())
+	var logins sync.WaitGroup
+	defer logins.Wait()
+	defer cancel()
+	burst := func() {
+		for range 3 * lookupConnections {
+			logins.Go(func() {
+				if conn, err := pgconn.Connect(ctx, login); err == nil {
+					conn.Close(ctx)
+				}
+			})
+		}
+	}
+	p.await(t, func(model.PoolerStatus) bool {
+		burst()
+		logins.Wait()
+		pools, _ := p.k.process.run(ctx, p.k.dir, "SHOW POOLS") // the next attempt may succeed
+		return slices.ContainsFunc(pools, func(r row) bool { return r["user"] == LookupRole && r.number("sv_idle") == lookupConnections })
+	})
+	lost.Store(true)
+	burst()
+	p.await(t, func(s model.PoolerStatus) bool { return s.LongestWait >= model.Duration(2*time.Second) })
+
+	p.d.Target = next
+	p.tend(t)
+	patient, giveUp := context.WithTimeout(ctx, p.d.MaxWait.Std()/2)
+	defer giveUp()
+	conn, err := pgconn.Connect(patient, login)
+	if err != nil {
+		t.Fatalf("a later login: %v", err)
+	}
+	defer conn.Close(ctx)
+	mustAsk(t, conn, "select")
 }

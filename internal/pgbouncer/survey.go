@@ -24,9 +24,12 @@ type server struct {
 	// connections is how many it has for ordinary roles.
 	connections int
 	rules       string
+	// ignoresClients reports that it cannot run watchClient, which is new in PostgreSQL 14.
+	ignoresClients bool
 }
 
 const surveyQuery = `select not pg_is_in_recovery() as writable, pg_read_file(current_setting('hba_file')) as rules,
+	current_setting('client_connection_check_interval', true) is null as ignores_clients,
 	current_setting('max_connections')::int -
 	current_setting('superuser_reserved_connections')::int -
 	coalesce(current_setting('reserved_connections', true)::int, 0) as connections`
@@ -67,7 +70,8 @@ func (d Directive) ask(ctx context.Context, address string) server {
 	if err != nil || len(rows) != 1 {
 		return server{}
 	}
-	return server{address, rows[0]["writable"] == "t", rows[0].number("connections"), rulesIn(rows[0]["rules"])}
+	return server{address, rows[0]["writable"] == "t", rows[0].number("connections"), rulesIn(rows[0]["rules"]),
+		rows[0]["ignores_clients"] == "t"}
 }
 
 // findPrimary returns the one member that accepts writes, or the zero value.

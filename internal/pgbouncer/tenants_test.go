@@ -89,8 +89,12 @@ func (p *tenantTest) await(t *testing.T, want func(model.PoolerStatus) bool) {
 
 func serves(s model.PoolerStatus) bool { return s.Running && s.Problem == "" }
 
+func (p *tenantTest) loginOf(options string) string {
+	return fmt.Sprintf("host=127.0.0.1 port=%d user=shop password=secret dbname=shop sslmode=require %s", p.d.Port, options)
+}
+
 func (p *tenantTest) connect(t *testing.T, options string) (*pgconn.PgConn, error) {
-	conn, err := pgconn.Connect(t.Context(), fmt.Sprintf("host=127.0.0.1 port=%d user=shop password=secret dbname=shop sslmode=require %s", p.d.Port, options))
+	conn, err := pgconn.Connect(t.Context(), p.loginOf(options))
 	if err == nil {
 		t.Cleanup(func() { conn.Close(context.Background()) })
 	}
@@ -225,6 +229,8 @@ func (p *tenantTest) checkReset(t *testing.T) {
 	const session = `select current_user, coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'),
 		current_setting('timezone'), to_regclass('pg_temp.own'), (select count(*) from pg_locks where locktype = 'advisory'),
 		(select count(*) from pg_listening_channels()), (select count(*) from pg_prepared_statements), (select count(*) from pg_cursors)`
+	const slowToReset = `set app.tenant = 1; do $$ begin for i in 1..500 loop execute format('create temp table t%s (a text)', i); end loop; end $$;
+		set statement_timeout = 20`
 	other, backends := p.mustConnect(t, ""), map[string]bool{}
 	for range 100 {
 		backends[mustAsk(t, other, "select pg_backend_pid()")] = true
@@ -234,7 +240,8 @@ func (p *tenantTest) checkReset(t *testing.T) {
 	}
 	want := mustAsk(t, other, session)
 	for _, sql := range []string{"set app.tenant = 1", "set search_path = one", "set role tenant", "set timezone = 'Asia/Tokyo'",
-		"create temp table own ()", "select pg_advisory_lock(1)", "listen own", "prepare own as select", "declare own cursor with hold for select"} {
+		"create temp table own ()", "select pg_advisory_lock(1)", "listen own", "prepare own as select", "declare own cursor with hold for select",
+		slowToReset} {
 		mustAsk(t, p.mustConnect(t, ""), sql)
 		until(t, func() error { // the reset does not delay the answer
 			if mustAsk(t, p.admin, "select count(*) from pg_locks where locktype = 'advisory'") != "0" {

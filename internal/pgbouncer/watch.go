@@ -3,7 +3,6 @@ package pgbouncer
 import (
 	"context"
 	"fmt"
-	"maps"
 	"strings"
 	"time"
 
@@ -30,13 +29,6 @@ const watchQuery = `SELECT set_config('application_name', '%s', false),
 	(SELECT string_agg(application_name, ',') FROM pg_stat_activity WHERE usename = current_user
 		AND pid <> pg_backend_pid() AND starts_with(application_name, 'ferryman pooler has ')) AS others`
 
-// endQuery takes a list of backends. A commit that waits for a replica must not become visible.
-const endQuery = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-	WHERE (pid, client_port) IN (%s) AND state = 'active' AND wait_event IS DISTINCT FROM 'SyncRep'`
-
-// backend is the server process of one of PgBouncer's connections.
-type backend struct{ pid, clientPort int }
-
 // watcher is what the keeper knows through its session.
 type watcher struct {
 	// Only keeper.watch uses conn and address.
@@ -47,8 +39,6 @@ type watcher struct {
 	// stale reports that the pools must be renewed, and flipped that readOnly has changed since the
 	// clients logged in.
 	stale, flipped bool
-	// backends are PgBouncer's, and dropped those whose connections it has closed since.
-	backends, dropped map[backend]bool
 }
 
 func (w *watcher) close() {
@@ -64,8 +54,7 @@ func (w *watcher) close() {
 func (k *keeper) watch(ctx context.Context) {
 	w := &k.watcher
 	k.mu.Lock()
-	d, running, own, dropped := k.directive, k.process != nil, k.budget.usage, w.dropped
-	w.dropped = nil
+	d, running, own := k.directive, k.process != nil, k.budget.usage
 	k.mu.Unlock()
 	if !running || d.Pause != 0 || d.Target != w.address {
 		w.close()
@@ -73,7 +62,7 @@ func (k *keeper) watch(ctx context.Context) {
 	if !running || d.Pause != 0 {
 		return
 	}
-	found, err := w.ask(ctx, *d, own, dropped)
+	found, err := w.ask(ctx, *d, own)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.budget.others = nil; err != nil { // the agents report what is wrong with a server
@@ -91,9 +80,7 @@ func (k *keeper) watch(ctx context.Context) {
 	w.settings, w.readOnly = found["settings"], found["read_only"]
 }
 
-// ask first ends the dropped backends. One that waits for a lock does not notice that its client
-// has left, and its connection would count toward no limit.
-func (w *watcher) ask(ctx context.Context, d Directive, own usage, dropped map[backend]bool) (_ row, err error) {
+func (w *watcher) ask(ctx context.Context, d Directive, own usage) (_ row, err error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	if w.conn == nil {
@@ -101,15 +88,6 @@ func (w *watcher) ask(ctx context.Context, d Directive, own usage, dropped map[b
 			return nil, err
 		}
 		w.address = d.Target
-	}
-	var list []string
-	for b := range dropped {
-		list = append(list, fmt.Sprintf("(%d, %d)", b.pid, b.clientPort))
-	}
-	if len(list) > 0 {
-		if _, err := query(ctx, w.conn, fmt.Sprintf(endQuery, strings.Join(list, ", "))); err != nil {
-			return nil, err
-		}
 	}
 	rows, err := query(ctx, w.conn, fmt.Sprintf(watchQuery, fmt.Sprintf(usageName, own.has, own.wants)))
 	if err != nil {
@@ -119,26 +97,6 @@ func (w *watcher) ask(ctx context.Context, d Directive, own usage, dropped map[b
 		w.close()
 	}
 	return rows[0], nil
-}
-
-// trackBackends notes the connections that PgBouncer has closed.
-func (k *keeper) trackBackends(ctx context.Context) error {
-	servers, err := k.process.run(ctx, k.dir, "SHOW SERVERS")
-	if err != nil {
-		return err
-	}
-	w, present := &k.watcher, map[backend]bool{}
-	for _, s := range servers {
-		b := backend{s.number("remote_pid"), s.number("local_port")}
-		present[b] = true
-		delete(w.backends, b)
-	}
-	if w.dropped == nil {
-		w.dropped = map[backend]bool{}
-	}
-	maps.Copy(w.dropped, w.backends)
-	w.backends = present
-	return nil
 }
 
 // renewPools replaces the server connections after their transactions, if the server's settings

@@ -353,6 +353,13 @@ var table = []stage{
 	{name: "pooler alone", covers: "pgbouncer", tests: "PauseInterruptsNoLogin Tenants TenantsShareTheConnections", needs: "postgresql",
 		packages: "./internal/pgbouncer", setup: "root", wrappers: asNobody, typicalLoad: 0.25, variants: [][2]string{
 			{"1.24", "pgbouncer=trixie"}, {"newest", "pgbouncer=sid"}}},
+	{name: "pooler tenants", covers: "pooler|pgbouncer", suite: e2ePostgresNetwork, tests: "PoolerTenants", needs: "postgresql agent",
+		variants: [][2]string{{"1.24", "pgbouncer=trixie"}, {"newest", "pgbouncer=sid"}}},
+	// No distribution has the oldest PgBouncer that works.
+	{name: "given pooler alone", tier: manual, given: "PGBOUNCER_DIR", tests: "PauseInterruptsNoLogin Tenants TenantsShareTheConnections",
+		needs: "postgresql pgbouncer=given", packages: "./internal/pgbouncer", setup: "root", wrappers: asNobody},
+	{name: "given pooler tenants", tier: manual, given: "PGBOUNCER_DIR", suite: e2ePostgresNetwork, tests: "PoolerTenants",
+		needs: "postgresql agent pgbouncer=given"},
 	{name: "pooler from the release", covers: "pooler|pgbouncer", suite: majorHosts, tests: "PoolerFromRelease", needs: "release=5b761a4"},
 	{name: "provisioned pooler", covers: provisionCode + "pooler|pgbouncer", suite: provisionedMajorHosts, tests: "ProvisionedPooler",
 		needs: "postgresql drivers miniflux apt=knot"},

@@ -42,7 +42,6 @@ type driverCluster struct {
 
 func newDriverCluster(t *testing.T, pooled bool) driverCluster {
 	l := newLAN(t)
-	harness.RequireDrivers(t)
 	c := newCluster(t, realPostgreSQL(t), keepLostHosts+"database: {health_listen: \":8008\"}\n")
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
 	c.serve(t)
@@ -133,16 +132,20 @@ func (c driverCluster) restartInPlace(t *testing.T) {
 // Every driver follows the primary with the URL from `ferryman app create`, and with the
 // configuration from `ferryman haproxy` if that URL names a proxy.
 func TestPostgreSQLDrivers(t *testing.T) {
+	harness.RequireDrivers(t)
 	c := newDriverCluster(t, false)
-	startHAProxy(t, c.ferryman("haproxy")+"\n")
+	harness.StartHAProxy(t, c.ferryman("haproxy")+"\n")
 	reference, drivers := c.start(t, "psycopg", "sqlalchemy", "django", "rails", "jdbc", "jdbc-direct", "asyncpg",
 		"node-postgres", "pgx", "pgx-direct")
 	c.measureDrivers(t, c.lan, reference, drivers)
 }
 
-// With the URL from `ferryman app create --pooled`, no client sees an error in planned work.
+// With the URL from `ferryman app create --pooled`, no client sees an error in planned work, and
+// each writes again while any one host is lost.
 func TestPooledDrivers(t *testing.T) {
+	harness.RequireDrivers(t)
 	c := newDriverCluster(t, true)
+	harness.StartHAProxy(t, c.ferryman("haproxy --poolers")+"\n")
 	c.checkDriverSettings(t)
 	clients := harness.StartPooledClients(t, c.create)
 	switchOver := func() { c.ferryman("switchover --yes") }
@@ -155,6 +158,35 @@ func TestPooledDrivers(t *testing.T) {
 		c.awaitFailoverReady(t)
 		t.Log(work.name)
 		clients.ExpectNoError(t, work.run)
+	}
+	c.checkSpread(t, clients)
+	for _, host := range driverHosts {
+		t.Run("loss of "+host, func(t *testing.T) {
+			c.awaitFailoverReady(t)
+			c.isolate(t, host)
+			defer c.lan.heal(t)
+			// The limit allows for a failover on a busy machine, but not for TCP's own timeouts.
+			harness.AwaitNewWrites(t, harness.Wait{Timeout: time.Minute, Interval: harness.Slow.Interval}, 20, clients.All()...)
+		})
+	}
+	clients.CheckRows(t)
+}
+
+// isolate drops all packets of a host, as if it had lost its power.
+func (c driverCluster) isolate(t *testing.T, host string) {
+	others := slices.DeleteFunc(append([]string{clients, apiServer}, driverHosts...), func(other string) bool { return other == host })
+	c.lan.cut(t, between(host, others...))
+}
+
+// checkSpread requires the clients of one URL to reach all poolers.
+func (c driverCluster) checkSpread(t *testing.T, clients *harness.PooledClients) {
+	const script = `import psycopg, sys
+print(len({psycopg.connect(sys.argv[1]).execute("select inet_client_addr()").fetchone() for _ in range(40)}))`
+	for _, driver := range []string{"psycopg", "django", "rails"} { // the last is for HAProxy
+		out, err := exec.Command(os.Getenv("FERRYMAN_PYTHON"), "-c", script, clients.URL(driver)).CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != "3" {
+			t.Errorf("the URL for %s has reached %s poolers (%v)", driver, got, err)
+		}
 	}
 }
 

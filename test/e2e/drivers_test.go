@@ -41,18 +41,9 @@ func startExampleHAProxy(t *testing.T, l lan, example, port string) {
 		t.Fatal(err)
 	}
 	text := regexp.MustCompile(`(?m)^.* backup resolvers .*\n`).ReplaceAllString(string(raw), "")
-	startHAProxy(t, regexp.MustCompile(`n[123]\.example\.com:\d+`).ReplaceAllStringFunc(text, func(address string) string {
+	harness.StartHAProxy(t, regexp.MustCompile(`n[123]\.example\.com:\d+`).ReplaceAllStringFunc(text, func(address string) string {
 		return l.address(address[:2]) + ":" + port
 	}))
-}
-
-func startHAProxy(t *testing.T, configuration string) {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "haproxy.cfg")
-	if err := os.WriteFile(path, []byte(configuration), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	startProgram(t, "haproxy", "-q", "-db", "-f", path)
 }
 
 // driverFaults is a cluster on which measure causes faults. Its first primary is n1.

@@ -183,7 +183,7 @@ func startPatroniStacks(t *testing.T, p patroniCluster) map[string][]string {
 		common += fmt.Sprintf("    server %s %s:6432\n", host, p.address(host))
 	}
 	p.settle(t)
-	startHAProxy(t, common)
+	harness.StartHAProxy(t, common)
 	startExampleHAProxy(t, p.lan, "postgresql/haproxy.cfg", "6433")
 	createDriversTable(t, p.url("127.0.0.1:5000"))
 	thrice := func(address string) []string {

@@ -14,7 +14,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-const oldPgBouncerRemedy = "install the package pgbouncer 1.23 or later"
+const oldPgBouncerRemedy = "install the package pgbouncer 1.23.1 or later"
 
 // TestPoolerQuickStart begins with Debian 12's PgBouncer, which is too old.
 func TestPoolerQuickStart(t *testing.T) {

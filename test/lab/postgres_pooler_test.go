@@ -28,7 +28,7 @@ import (
 type poolerTest struct {
 	*majorTest
 	password string
-	// clients are those of another application. They use the pooler on n1 until it stops.
+	// clients are those of another application, and are spread over the poolers.
 	clients *harness.PooledClients
 }
 
@@ -74,15 +74,19 @@ func newPoolerTest(t *testing.T) poolerTest {
 
 // startPooledClients runs `ferryman app create` on a host, and its clients outside the hosts.
 // Those resolve names by the given file, which is replaced only in the lab's mount namespace.
-func (s labCluster) startPooledClients(t *testing.T, host, resolverFile, text string) *harness.PooledClients {
+// Unless moreFlags names a proxy, HAProxy runs beside them.
+func (s labCluster) startPooledClients(t *testing.T, host, resolverFile, text, moreFlags string) *harness.PooledClients {
 	t.Helper()
 	ca, own := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "resolver")
 	if err := errors.Join(os.WriteFile(ca, []byte(s.run(t, host, "ferryman certs database-ca")), 0o600),
 		os.WriteFile(own, []byte(text), 0o644), syscall.Mount(own, resolverFile, "", syscall.MS_BIND, "")); err != nil {
 		t.Fatal(err)
 	}
+	if moreFlags == "" {
+		harness.StartHAProxy(t, s.run(t, host, "ferryman haproxy --poolers")+"\n")
+	}
 	return harness.StartPooledClients(t, func(flags string) string {
-		out := s.run(t, host, "ferryman app create feeds --new-password --yes "+flags)
+		out := s.run(t, host, "ferryman app create feeds --new-password --yes "+flags+moreFlags)
 		url := regexp.MustCompile(`\S*postgresql://\S+`).FindString(out)
 		return regexp.MustCompile(`sslrootcert=[^&]+`).ReplaceAllString(url, "sslrootcert="+ca)
 	})
@@ -217,16 +221,16 @@ func (p poolerTest) planned(name, command string) scenario {
 func TestPoolerGuide(t *testing.T) {
 	p := newPoolerTest(t)
 	p.runLoggingEvents(t, scenario{"logins", p.checkLogins}, scenario{"sessions", p.checkSessions})
-	p.clients = p.startPooledClients(t, "n1", "/etc/hosts", p.run(t, "n1", "cat /etc/hosts")+"\n")
+	p.clients = p.startPooledClients(t, "n1", "/etc/hosts", p.run(t, "n1", "cat /etc/hosts")+"\n", "")
 	p.runLoggingEvents(t,
 		p.planned("switchover", "ferryman switchover --yes"),
 		p.planned("restart by switchover", "ferryman desired set database.parameters.shared_buffers=64MB --yes --wait"),
 		p.planned("restart in place", "ferryman desired set database.parameters.max_connections=80 --yes --wait"),
 		scenario{"long transaction", func(t *testing.T) { p.clients.ExpectNoError(t, func() { p.runLongTransaction(t) }) }},
-		scenario{"reboot of another host", func(t *testing.T) { p.clients.ExpectNoError(t, func() { p.runReboot(t, "n2", true) }) }},
+		scenario{"reboot with an open transaction", func(t *testing.T) { p.clients.During(t, func() { p.runReboot(t, "n2", true) }) }},
 		p.planned("major upgrade", "ferryman upgrade "+p.next.number()+" --approve 17"),
 		p.planned("undo", "ferryman rollout undo --major --yes"),
-		scenario{"reboot of the clients' host", func(t *testing.T) { p.clients.During(t, func() { p.runReboot(t, "n1", false) }) }},
+		scenario{"reboot after the undo", func(t *testing.T) { p.clients.During(t, func() { p.runReboot(t, "n1", false) }) }},
 	)
 }
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -258,12 +257,7 @@ func (s *productionTest) connectThroughHAProxy(t *testing.T) {
 	// The clients' network does not resolve the hosts' names.
 	config := strings.NewReplacer(" n1:5432\n", " 10.77.0.11:5432\n", " n2:5432\n", " 10.77.0.12:5432\n", " n3:5432\n", " 10.77.0.13:5432\n").
 		Replace(s.run(t, "n2", "cat /srv/haproxy.cfg") + "\n")
-	path := filepath.Join(t.TempDir(), "haproxy.cfg")
-	proxy := exec.CommandContext(t.Context(), "haproxy", "-f", path)
-	if err := errors.Join(os.WriteFile(path, []byte(config), 0o600), proxy.Start()); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = proxy.Wait() })
+	harness.StartHAProxy(t, config)
 	user, rest, _ := strings.Cut(s.url, "@")
 	_, options, _ := strings.Cut(rest, "/")
 	for port, role := range map[int]string{5000: "read-write", 5001: "read-only"} {

@@ -36,12 +36,13 @@ func TestProvisionedPooler(t *testing.T) {
 	var disconnected atomic.Int64
 	stop := s.startPooledWrites(t, &disconnected)
 	// Every pooler's host is removed, so errors between transactions are only counted.
-	s.startPooledClients(t, "api", "/etc/resolv.conf", "nameserver "+strings.TrimSuffix(nameServer, ":53")+"\n").
+	s.startPooledClients(t, "api", "/etc/resolv.conf", "nameserver "+strings.TrimSuffix(nameServer, ":53")+"\n", " --proxy "+poolersName+":6432").
 		During(t, func() { s.replaceByTemplate(t, "large") })
 	t.Logf("%d clients were disconnected between transactions", disconnected.Swap(0))
 
 	stop()
 	stop = s.startPooledWrites(t, &disconnected) // spreads the clients over the new hosts
+	s.checkPoolsFromOutside(t)
 	s.run(t, harness.Replicas(s.awaitReplaced(t))[0], "systemd-run -q --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
 	for _, want := range []int{2, 3} {
 		replacementWait.Until(t, fmt.Sprint("the name has ", want, " addresses"), func() error {
@@ -58,6 +59,15 @@ func TestProvisionedPooler(t *testing.T) {
 		t.Error("the rebooted host had no client")
 	}
 	s.checkRows(t, func(ctx context.Context) ([]string, error) { return query(ctx, "table orders") })
+}
+
+// checkPoolsFromOutside finds the test's own address among a pooler's clients.
+func (s *provisionedCluster) checkPoolsFromOutside(t *testing.T) {
+	host := harness.PrimaryHost(s.awaitReplaced(t))
+	s.operate(t, fmt.Sprintf("ferryman pools renew --on %s\nferryman pools --on %[1]s >pools.txt", host))
+	if pools := s.file(t, "pools.txt"); !strings.Contains(pools, " 10.77.0.1:") {
+		t.Errorf("the clients' address is missing:\n%s", pools)
+	}
 }
 
 const poolersName = "orders-pool." + dnsZone

@@ -220,7 +220,9 @@ func (p *PoolerDirector) direct(ctx context.Context, client *pgbouncer.Client, s
 		return failed("%s does not respond: %v; see its journal", p.Unit, err)
 	}
 	if own, _ := os.Executable(); !status.Resets && client.StartedBefore(cmp.Or(p.Program, own)) {
-		status.Outdated = "Ferryman has been upgraded"
+		if _, _, err := pgbouncer.Find(ctx); err == nil { // otherwise it would not start again
+			status.Outdated = "Ferryman has been upgraded"
+		}
 	}
 	host, _, _ := net.SplitHostPort(p.Database.Address)
 	status.Address = net.JoinHostPort(host, strconv.Itoa(d.Port))

@@ -17,7 +17,7 @@ import (
 // PooledClients are eight drivers, Miniflux and pgbench, each with the URL that
 // `ferryman app create --pooled` prints for it. Their stage needs "postgresql drivers miniflux".
 type PooledClients struct {
-	libpq, pgx        string
+	urls              map[string]string
 	drivers, miniflux []*Application
 }
 
@@ -29,7 +29,8 @@ func WithPasswordOf(url, later string) string {
 }
 
 // StartPooledClients starts clients that write until the test ends. create returns what
-// `ferryman app create NAME --new-password` prints with more flags.
+// `ferryman app create NAME --new-password` prints with more flags. Some of those URLs need the
+// HAProxy of `ferryman haproxy --poolers`.
 func StartPooledClients(t *testing.T, create func(flags string) string) *PooledClients {
 	t.Helper()
 	RequireDrivers(t)
@@ -38,17 +39,21 @@ func StartPooledClients(t *testing.T, create func(flags string) string) *PooledC
 	for _, name := range append(names, "lib/pq", "libpq") {
 		urls[name] = create("--pooled --driver " + name)
 	}
-	url := func(name string) string { return WithPasswordOf(urls[name], urls["libpq"]) }
-	c := &PooledClients{libpq: url("libpq"), pgx: url("pgx")}
-	Slow.Until(t, "the pooler admits the role", func() error { return exec.Command("psql", "-Xqc", KeptTable, c.libpq).Run() })
-	if out, err := exec.Command("pgbench", "-iq", c.libpq).CombinedOutput(); err != nil {
+	c := &PooledClients{urls: urls}
+	Slow.Until(t, "the pooler admits the role", func() error { return exec.Command("psql", "-Xqc", KeptTable, c.URL("libpq")).Run() })
+	if out, err := exec.Command("pgbench", "-iq", c.URL("libpq")).CombinedOutput(); err != nil {
 		t.Fatalf("pgbench: %v: %s", err, out)
 	}
 	for _, name := range names {
-		c.drivers = append(c.drivers, StartDriver(t, name, url(name)))
+		c.drivers = append(c.drivers, StartDriver(t, name, c.URL(name)))
 	}
-	c.miniflux = startMiniflux(t, url("lib/pq"))
+	c.miniflux = startMiniflux(t, c.URL("lib/pq"))
 	return c
+}
+
+// URL returns a driver's URL.
+func (c *PooledClients) URL(driver string) string {
+	return WithPasswordOf(c.urls[driver], c.urls["libpq"])
 }
 
 // All returns the clients other than pgbench.
@@ -82,9 +87,15 @@ func (c *PooledClients) During(t *testing.T, work func()) (errors int) {
 		t.Logf("%-14s %4d writes, longest stall %5.2f s, %d errors %.400s", a.Name, writes, stall.Seconds(), failed, messages)
 	}
 	errors += stop()
-	CheckRows(t, c.pgx, "kept", c.drivers...)
-	CheckRows(t, c.pgx, minifluxRows, c.miniflux...)
+	c.CheckRows(t)
 	return errors
+}
+
+// CheckRows looks for all rows that were acknowledged to the clients other than pgbench.
+func (c *PooledClients) CheckRows(t *testing.T) {
+	t.Helper()
+	CheckRows(t, c.URL("pgx"), "kept", c.drivers...)
+	CheckRows(t, c.URL("pgx"), minifluxRows, c.miniflux...)
 }
 
 var (
@@ -97,7 +108,7 @@ var (
 func (c *PooledClients) startPgbench(t *testing.T) (stop func() (errors int)) {
 	t.Helper()
 	history := func() (rows int, balanced bool) {
-		conn, err := pgx.Connect(t.Context(), c.pgx)
+		conn, err := pgx.Connect(t.Context(), c.URL("pgx"))
 		if err == nil {
 			defer conn.Close(t.Context())
 			err = conn.QueryRow(t.Context(), `select count(*), coalesce(sum(delta), 0) = (select sum(bbalance) from pgbench_branches)
@@ -110,7 +121,7 @@ func (c *PooledClients) startPgbench(t *testing.T) (stop func() (errors int)) {
 	}
 	before, _ := history()
 	var out bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), "pgbench", "-n", "-Mprepared", "-c4", "-R20", "-T3600", c.libpq)
+	cmd := exec.CommandContext(t.Context(), "pgbench", "-n", "-Mprepared", "-c4", "-R20", "-T3600", c.URL("libpq"))
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

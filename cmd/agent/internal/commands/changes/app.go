@@ -93,7 +93,7 @@ It is safe to repeat, for example with another --network, but prints the passwor
 	c.Flags().StringVar(&driver, "driver", "", "`name` of the application's driver: "+strings.Join(driverNames(), ", "))
 	c.Flags().BoolVar(&a.pooled, "pooled", false, "connect through the poolers (database.pooler), which hide planned work")
 	c.Flags().StringVar(&a.proxy, "proxy", "", "connect through the HAProxy at this `host:port` (default "+
-		clients.DefaultProxy+" if the driver needs one)")
+		clients.DefaultProxy+", or port 5002 with --pooled, if the driver needs one)")
 	return c
 }
 
@@ -114,9 +114,9 @@ func (a *appCreator) chooseDriver(name string) error {
 	} else if name != "" {
 		return cli.Usage("--driver %q: expected one of %s", name, strings.Join(driverNames(), ", "))
 	}
-	if a.pooled && (a.proxy != "" || a.reads != "") {
-		return cli.Usage("--pooled cannot be combined with --proxy or --read-only, because the poolers forward only to the primary")
-	} else if a.proxy == "" && a.driver.NeedsProxy && !a.pooled {
+	if a.pooled && a.reads != "" {
+		return cli.Usage("--pooled cannot be combined with --read-only, because the poolers forward only to the primary")
+	} else if a.proxy == "" && a.driver.NeedsProxy {
 		a.proxy = a.defaultProxy()
 	}
 	if a.proxy != "" && !proxyAddress.MatchString(a.proxy) {
@@ -134,25 +134,29 @@ func (a *appCreator) printURL(password string) error {
 	if login.CAFile != "" {
 		cli.Say(a.cmd, "the application also needs the file that sslrootcert names; `ferryman certs database-ca` prints it")
 	}
+	command := "ferryman haproxy"
 	if a.pooled {
-		var caveats []string
-		login, caveats = a.driver.Pool(login, clients.Poolers(a.before.State))
+		login, command = login.Pooling(clients.Poolers(a.before.State)), command+" --poolers"
+	}
+	if a.proxy != "" {
+		login.Hosts, login.Proxied = []string{a.proxy}, true
+		cli.Say(a.cmd, "the application needs HAProxy at %s; `%s` prints its configuration", a.proxy, command)
+		host, _, _ := net.SplitHostPort(a.proxy)
+		if login.CAFile != "" && a.proxy != a.defaultProxy() && host != a.before.State.DNSPolicy().Pooler &&
+			!slices.Contains(a.before.State.TLSPolicy().Names, host) {
+			cli.Say(a.cmd, "the servers' certificates must be valid for %s; if they are not, add it to database.tls.names", host)
+		}
+	} else if a.driver.Caveat != "" && !a.pooled {
+		cli.Say(a.cmd, "%s", a.driver.Caveat)
+	}
+	if a.pooled {
 		if !slices.Contains(a.before.State.PoolerPolicy().SessionRoles(), a.name) {
 			cli.Say(a.cmd, "SET, LISTEN, session advisory locks and temporary tables last for only one transaction; make lasting "+
 				"settings with ALTER ROLE, and run migrations with the direct URL, which this command prints without --pooled")
 		}
-		for _, caveat := range caveats {
+		for _, caveat := range a.driver.PoolerCaveats(login) {
 			cli.Say(a.cmd, "%s", caveat)
 		}
-	} else if a.proxy != "" {
-		login.Hosts, login.Proxied = []string{a.proxy}, true
-		cli.Say(a.cmd, "the application needs HAProxy at %s; `ferryman haproxy` prints its configuration", a.proxy)
-		host, _, _ := net.SplitHostPort(a.proxy)
-		if login.CAFile != "" && a.proxy != a.defaultProxy() && !slices.Contains(a.before.State.TLSPolicy().Names, host) {
-			cli.Say(a.cmd, "the servers' certificates must be valid for %s; if they are not, add it to database.tls.names", host)
-		}
-	} else if a.driver.Caveat != "" {
-		cli.Say(a.cmd, "%s", a.driver.Caveat)
 	}
 	direct := a.proxy == "" && !a.pooled
 	if r, name := a.before, a.before.State.DNSPolicy().Primary; direct && name != "" && r.View.DNS.Primary != r.State.Primary.Node {

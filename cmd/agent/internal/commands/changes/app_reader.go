@@ -39,6 +39,8 @@ func (a *appCreator) functions() (check, create onhost.Func[onhost.Application, 
 func (a *appCreator) defaultProxy() string {
 	if a.reads != "" {
 		return clients.DefaultReplicasProxy
+	} else if a.pooled {
+		return clients.DefaultPoolersProxy
 	}
 	return clients.DefaultProxy
 }

@@ -3,21 +3,26 @@ package clients
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 
 	"ferryman/model"
 )
 
-// DefaultProxy is where the default configuration of `ferryman haproxy` serves the primary.
-const DefaultProxy = "127.0.0.1:5000"
+// Where the default configuration of `ferryman haproxy` serves the primary, and the poolers.
+const (
+	DefaultProxy        = "127.0.0.1:5000"
+	DefaultPoolersProxy = "127.0.0.1:5002"
+)
 
 // Login is what an application needs to connect to PostgreSQL.
 type Login struct {
 	// Hosts are the HOST:PORT addresses to try.
 	Hosts []string
-	// Proxied reports that Hosts is an HAProxy, which closes the sessions of a lost primary.
+	// Proxied reports that Hosts is an HAProxy, which closes the sessions of a lost host.
 	Proxied bool
 	// Pooled reports that Hosts are poolers, at which a login waits during planned work.
 	Pooled bool
@@ -66,6 +71,9 @@ const (
 	connectTimeout = "&connect_timeout=2"
 	// detectLoss makes libpq give up on an unreachable host, without limiting a query's duration.
 	detectLoss = "&keepalives_idle=2&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=5000"
+	// randomHost is an error before libpq 16. Python's drivers usually bring a recent one, while psql
+	// has the system's.
+	randomHost = "load_balance_hosts=random"
 )
 
 // DefaultDriver is libpq. Its imitations reject the options that detect a lost host, which is
@@ -78,7 +86,7 @@ var exactFloats = map[string]string{"extra_float_digits": "2"}
 
 // Drivers lists the drivers that have been tested with their URLs.
 var Drivers = []Driver{
-	{Name: "asyncpg", NeedsProxy: true, URL: func(l Login) string { return l.url(l.target()) }},
+	{Name: "asyncpg", NeedsProxy: true, URL: asyncpgURL},
 	{Name: "django", URL: hostsInQueryURL},
 	{Name: "jdbc", NeedsProxy: true, URL: jdbcURL, Settings: exactFloats},
 	{Name: "jdbc-direct", URL: jdbcURL, Settings: exactFloats,
@@ -89,15 +97,22 @@ var Drivers = []Driver{
 	{Name: "pgx", NeedsProxy: true, URL: commonURL},
 	{Name: "pgx-direct", URL: commonURL,
 		Caveat: "a query hangs when the primary's host fails, unless its context has a deadline; set one, or use --driver pgx"},
-	{Name: "psycopg", URL: libpqURL},
+	{Name: "psycopg", URL: func(l Login) string { return l.url(l.pythonOptions()) }},
 	// The pg gem does not try the next host after connect_timeout.
 	{Name: "rails", NeedsProxy: true, URL: libpqURL, Settings: map[string]string{"client_min_messages": "warning"}},
 	{Name: "sqlalchemy", URL: hostsInQueryURL},
 }
 
-// Pool returns l for the poolers at the given addresses, and what the operator must know about it.
-func (d Driver) Pool(l Login, poolers []string) (_ Login, caveats []string) {
-	l.Hosts, l.Pooled = poolers, true
+// Pooling returns l for the poolers at the given addresses. Not every driver can choose a host at
+// random, so each role's list begins with another.
+func (l Login) Pooling(poolers []string) Login {
+	first := int(crc32.ChecksumIEEE([]byte(l.Name)) % uint32(max(1, len(poolers))))
+	l.Hosts, l.Pooled = slices.Concat(poolers[first:], poolers[:first]), true
+	return l
+}
+
+// PoolerCaveats returns what the operator must know about the driver's URL for the poolers.
+func (d Driver) PoolerCaveats(l Login) (caveats []string) {
 	switch d.Name {
 	case "":
 		caveats = append(caveats, d.Caveat)
@@ -109,13 +124,17 @@ func (d Driver) Pool(l Login, poolers []string) (_ Login, caveats []string) {
 	case "rails":
 		caveats = append(caveats, "run migrations with the direct URL, because they take an advisory lock")
 	}
-	if d.NeedsProxy && d.Name != "jdbc" && d.Name != "pgx" && len(poolers) > 1 {
-		if d.Name != "asyncpg" { // the others parse only one host
-			l.Hosts = poolers[:1]
-		}
-		caveats = append(caveats, "this driver cannot connect while "+poolers[0]+" is lost; set dns.pooler to avoid that")
+	switch {
+	case l.Proxied:
+	case strings.Contains(d.URL(l), randomHost):
+		caveats = append(caveats, "if the driver's libpq is older than 16, remove load_balance_hosts")
+	case d.Name == "" || d.Name == "libpq":
+		caveats = append(caveats, "with libpq 16 or later, add &"+randomHost+" to spread this role's own clients over the poolers")
+	default:
+		caveats = append(caveats, "a query hangs when its pooler's host fails, unless it has a timeout; set one that covers "+
+			"planned work, or use --driver "+strings.TrimSuffix(d.Name, "-direct"))
 	}
-	return l, caveats
+	return caveats
 }
 
 // hostOptions returns how libpq and its imitations choose a host. Their connect_timeout includes
@@ -129,8 +148,15 @@ func (l Login) hostOptions() string {
 
 func (l Login) libpqOptions() string { return strings.TrimPrefix(l.hostOptions()+detectLoss, "&") }
 
+func (l Login) pythonOptions() string {
+	if l.Pooled && !l.Proxied {
+		return randomHost + "&" + l.libpqOptions()
+	}
+	return l.libpqOptions()
+}
+
 func commonURL(l Login) string {
-	if l.Pooled { // pgx has no other way to leave a lost host; a held login gets this long on each
+	if l.Pooled && !l.Proxied { // pgx has no other way to leave a lost host; a held login gets this long on each
 		return l.url("connect_timeout=10")
 	}
 	return l.url(l.hostOptions())
@@ -145,14 +171,14 @@ func hostsInQueryURL(l Login) string {
 		hosts[i], ports[i], _ = net.SplitHostPort(address)
 	}
 	l.Hosts = nil
-	return l.url("host=" + strings.Join(hosts, ",") + "&port=" + strings.Join(ports, ",") + "&" + l.libpqOptions())
+	return l.url("host=" + strings.Join(hosts, ",") + "&port=" + strings.Join(ports, ",") + "&" + l.pythonOptions())
 }
 
 func jdbcURL(l Login) string {
 	// By default the driver takes a promoted host for a replica for another 10 seconds.
 	options := l.jdbcTarget() + "&hostRecheckSeconds=1&connectTimeout=2"
 	if l.Pooled {
-		options = "connectTimeout=2&tcpKeepAlive=true"
+		options = "loadBalanceHosts=true&connectTimeout=2&tcpKeepAlive=true"
 	} else if !l.Proxied {
 		options += "&socketTimeout=5"
 	}
@@ -167,6 +193,13 @@ func pqURL(l Login) string {
 		return l.url("binary_parameters=yes")
 	}
 	return l.url("connect_timeout=2")
+}
+
+func asyncpgURL(l Login) string {
+	if l.Pooled {
+		return l.url("")
+	}
+	return l.url(l.target())
 }
 
 func nodeURL(l Login) string {

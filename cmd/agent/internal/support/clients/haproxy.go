@@ -86,26 +86,18 @@ listen replicas
 %[4]s`
 
 const haproxyPoolers = `
-# Pooled clients. A pooler that is about to stop closes its clients between their transactions.
-# New defaults keep HAProxy from doing so sooner.
-defaults
-    mode tcp
-    balance leastconn
-    option allbackups
-    timeout connect 2s
-    timeout client 24h
-    timeout server 24h
-    timeout check 1s
-    option clitcpka
-    option srvtcpka
-
 listen poolers
     bind %s:%d
     retries 2
     option redispatch 1
+    timeout connect 2s
     option httpchk GET /pooler
     http-check expect status 200
-    default-server check port %d inter 250ms fastinter 50ms rise 1 fall 8 init-addr libc,none
+    # A pooler that is about to stop gets no new clients, and closes its own between their
+    # transactions. Those of a host that does not answer are closed after about 6 s.
+    http-check send-state
+    http-check disable-on-404
+    default-server fastinter 250ms fall 12
 %s`
 
 // plainAddress is an address that HAProxy reads as nothing else.
@@ -171,7 +163,7 @@ func (h HAProxy) ConfigFor(s model.State) (string, error) {
 func (h HAProxy) proxies(servers func(port string) string, poolerPort int) string {
 	text := fmt.Sprintf(haproxyProxies, h.Bind, h.Port, h.Port+1, servers(""))
 	if poolerPort != 0 {
-		text += fmt.Sprintf(haproxyPoolers, h.Bind, int(h.Port)+2, h.CheckPort, servers(strconv.Itoa(poolerPort)))
+		text += fmt.Sprintf(haproxyPoolers, h.Bind, int(h.Port)+2, servers(strconv.Itoa(poolerPort)))
 	}
 	return text
 }
