@@ -5,6 +5,8 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -62,8 +64,15 @@ func newFullDiskTest(t *testing.T) *fullDiskTest {
 	return s
 }
 
+// used returns the percentage of a host's disk that has data. XFS allocates up to a growing file's
+// size ahead, and would return that only after five minutes.
 func (s *fullDiskTest) used(t *testing.T, host string) int {
 	t.Helper()
+	if strings.HasPrefix(os.Getenv("LAB_DATA"), "xfs") {
+		if out, err := exec.Command("xfs_spaceman", "-c", "prealloc -s", s.lab(t, "root", host)+"/var/lib/postgresql").CombinedOutput(); err != nil || len(out) > 0 {
+			t.Fatalf("xfs_spaceman: %v: %s", err, out)
+		}
+	}
 	percent, err := strconv.Atoi(s.run(t, host, "df --output=pcent /var/lib/postgresql | tr -dc 0-9"))
 	if err != nil {
 		t.Fatal(err)
