@@ -6,20 +6,51 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestLevel(t *testing.T) {
 	for _, tt := range []struct {
-		total   int
-		demands []int
-		want    int
+		total  int
+		claims []usage
+		want   int
 	}{
-		{24, nil, 24}, {24, []int{1}, 24}, {24, []int{50}, 24}, {24, []int{50, 50, 2}, 11},
-		{24, []int{20, 1, 0, 0}, 20}, {24, []int{1, 1, 1}, 8}, {2, []int{1, 1, 1}, 1},
+		{24, nil, 24}, {24, []usage{{0, 1}}, 24}, {24, []usage{{0, 50}}, 24}, {24, []usage{{0, 50}, {0, 50}, {0, 2}}, 11},
+		{24, []usage{{0, 20}, {0, 1}, {}, {}}, 20}, {24, []usage{{0, 1}, {0, 1}, {0, 1}}, 8}, {2, []usage{{0, 1}, {0, 1}, {0, 1}}, 1},
+		{24, []usage{{20, 50}, {0, 50}}, 4}, {24, []usage{{30, 50}, {0, 50}}, 1},
 	} {
-		if got := level(tt.total, tt.demands); got != tt.want {
-			t.Errorf("level(%d, %v) = %d, want %d", tt.total, tt.demands, got, tt.want)
+		if got := level(tt.total, tt.claims); got != tt.want {
+			t.Errorf("level(%d, %v) = %d, want %d", tt.total, tt.claims, got, tt.want)
 		}
+	}
+}
+
+func TestALimitedRoleClaimsNoMore(t *testing.T) {
+	var pools []row
+	for i := range 12 {
+		pools = append(pools, row{"database": fmt.Sprint(i), "user": "reports", "cl_waiting": "10"})
+	}
+	var b budget
+	if b.measure(pools, map[string]int{"reports": 5}, nil, time.Now()); b.wants != 5 {
+		t.Errorf("the pooler wants %d connections", b.wants)
+	}
+}
+
+func TestQuietClientsKeepTheirConnectionsBesideIdleHosts(t *testing.T) {
+	var pools []row
+	for i := range 40 {
+		pools = append(pools, row{"database": fmt.Sprint(i), "cl_active": "1", "sv_idle": "1"})
+	}
+	var b budget
+	b.measure(pools, nil, nil, time.Now())
+	if got := b.settings(shareOf(23, 3, b.wants, []usage{{}, {}}), 0)["server_idle_timeout"]; got != "60" {
+		t.Errorf("an idle connection is closed after %s s", got)
+	}
+}
+
+func TestPgBouncerCanSendTheReset(t *testing.T) {
+	if n := len(findings{}.resetQuery()); n > 506 {
+		t.Errorf("it has %d bytes", n)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"maps"
-	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -169,10 +168,7 @@ type findings struct {
 // reload does not apply a change of the global setting to a database that is in use.
 func (f findings) databaseLines(server, role string, limits map[string]int) string {
 	var b strings.Builder
-	if !f.ignoresClients {
-		server += " connect_query='" + watchClient + "'"
-	}
-	if server += " auth_user=" + role; role == LookupRole {
+	if server += " connect_query='" + f.sessionSettings() + "' auth_user=" + role; role == LookupRole {
 		server += " auth_dbname=" + LookupRole
 	}
 	fmt.Fprintf(&b, "* = %s\n", server)
@@ -192,17 +188,28 @@ func (f findings) databaseLines(server, role string, limits map[string]int) stri
 	return b.String()
 }
 
-// roleLines returns the clients' lines of the section [users]. Sessions may last for ever, so they
-// leave a quarter of the pooler's connections to the other roles.
+// roleLimits returns the most server connections of the roles that have a limit, given a pooler's
+// even share. Sessions may last for ever, so by default they leave a quarter to the other roles.
+func (d Directive) roleLimits(share int) map[string]int {
+	limits := map[string]int{}
+	for _, name := range d.SessionRoles {
+		limits[name] = max(1, share*3/4/len(d.SessionRoles))
+	}
+	maps.Copy(limits, d.RoleLimits)
+	return limits
+}
+
+// roleLines returns the clients' lines of the section [users].
 func (d Directive) roleLines(f findings) string {
 	var b strings.Builder
+	limits := d.roleLimits(f.share)
 	for _, name := range d.configuredRoles(f.roles) {
-		switch limit := d.RoleLimits[name]; {
-		case name == d.Role:
-		case slices.Contains(d.SessionRoles, name):
-			fmt.Fprintf(&b, "%s = pool_mode=session max_user_connections=%d\n", name, cmp.Or(limit, max(1, f.share*3/4/len(d.SessionRoles))))
-		default:
-			fmt.Fprintf(&b, "%s = pool_mode=transaction max_user_connections=%d\n", name, limit)
+		mode := "transaction"
+		if slices.Contains(d.SessionRoles, name) {
+			mode = "session"
+		}
+		if name != d.Role {
+			fmt.Fprintf(&b, "%s = pool_mode=%s max_user_connections=%d\n", name, mode, limits[name])
 		}
 	}
 	return b.String()
@@ -211,11 +218,6 @@ func (d Directive) roleLines(f findings) string {
 // configuredRoles returns the sorted names of the roles that have settings, and of earlier ones.
 func (d Directive) configuredRoles(earlier []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Concat(earlier, d.SessionRoles), maps.Keys(d.RoleLimits)))))
-}
-
-// limitOf returns the most server connections that the settings allow a pool.
-func (d Directive) limitOf(pool poolName) int {
-	return min(cmp.Or(d.RoleLimits[pool.role], math.MaxInt), cmp.Or(d.DatabaseLimits[pool.database], math.MaxInt))
 }
 
 // peers returns the section [peers], and this pooler's ID in it. A load balancer can give a cancel

@@ -390,9 +390,9 @@ func (k *keeper) count(ctx context.Context, d Directive, status *model.PoolerSta
 		}
 	}
 	if !status.Paused { // a pause closes all server connections, which must not make the pools grow
-		k.budget.measure(served, d.limitOf, time.Now())
+		k.budget.measure(served, d.roleLimits(k.evenShare(d)), d.DatabaseLimits, time.Now())
 		return nil
-	} else if busy == 0 {
+	} else if busy <= k.lookup.stuck {
 		status.Drained = d.Pause
 		return nil
 	}

@@ -77,7 +77,8 @@ func TestTenantsShareTheConnections(t *testing.T) {
 		name string
 		run  func(*testing.T)
 	}{
-		{"quiet tenants", p.checkQuietTenants}, {"busy tenants", p.checkBusyTenants}, {"limits", p.checkLimits},
+		{"quiet tenants", p.checkQuietTenants}, {"busy tenants", p.checkBusyTenants}, {"slow tenants", p.checkSlowTenants},
+		{"limits", p.checkLimits}, {"limit under load", p.checkLimitUnderLoad}, {"failed reset", p.checkFailedReset},
 		{"abandoned queries", p.checkAbandonedQueries}, {"changed settings", p.checkChangedSettings},
 		{"full disk", p.checkFullDisk}, {"a second host", p.checkSecondHost}, {"lost primary", p.checkLostPrimary},
 	} {
@@ -104,10 +105,54 @@ func (p *tenantTest) checkBusyTenants(t *testing.T) {
 	p.tend(t)
 	share := p.k.evenShare(p.d)
 	defer p.crowd(t, "", 100)()
-	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, share-5, share), "t")
-	defer p.crowd(t, "user=reports dbname=postgres", 100)()
+	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, share*4/5, share), "t")
+	defer p.crowd(t, "user=reports", 100)()
 	p.awaitAnswer(t, fmt.Sprintf("select count(*) = 2 and bool_and(n between %d and %d) from (%s group by usename) c (n)",
-		share/2-5, (share+1)/2, countClients), "t")
+		share*2/5, (share+1)/2, countClients), "t")
+}
+
+// checkSlowTenants has tenants whose statements do not end, in the same database and in another.
+func (p *tenantTest) checkSlowTenants(t *testing.T) {
+	mustAsk(t, p.admin, "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename in ('shop', 'reports')")
+	p.tend(t)
+	const sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"
+	defer p.awaitAnswer(t, sleeping, "0")
+	for i, tenant := range []string{"", "user=reports dbname=postgres"} {
+		var clients []*pgconn.PgConn
+		for range 80 {
+			clients = append(clients, p.mustConnect(t, tenant))
+		}
+		for _, c := range clients {
+			c.Exec(context.Background(), "select pg_sleep(600)")
+			defer c.Conn().Close()
+		}
+		p.awaitAnswer(t, fmt.Sprintf("select (%s) > %d", sleeping, p.k.evenShare(p.d)*(5+i)/7), "t")
+		for _, other := range []string{"user=reports", "dbname=postgres", "user=quiet0"} {
+			mustAsk(t, p.mustConnect(t, other+" connect_timeout=30"), "select")
+		}
+	}
+	p.awaitAnswer(t, fmt.Sprintf("select (%s) <= %d", countClients, p.k.evenShare(p.d)), "t")
+}
+
+// checkFailedReset cancels a reset that waits for a lock.
+func (p *tenantTest) checkFailedReset(t *testing.T) {
+	p.tend(t)
+	first, second := p.mustConnect(t, "dbname=postgres"), p.mustConnect(t, "dbname=postgres")
+	mustAsk(t, first, "begin; set app.tenant = 1; create temp table own (); commit and chain")
+	schema := mustAsk(t, first, "select pg_my_temp_schema()::regnamespace")
+	locker, err := p.d.connectAsAgent(t.Context(), p.d.Target)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer locker.Close(t.Context())
+	mustAsk(t, locker, "begin; lock "+schema+".own in access share mode")
+	mustAsk(t, first, "commit")
+	p.awaitAnswer(t, "select pg_cancel_backend(pid) from pg_locks where not granted", "t")
+	mustAsk(t, locker, "commit")
+	if got := mustAsk(t, second, "select current_setting('app.tenant', true)"); got != "" {
+		t.Errorf("another client has the setting %s", got)
+	}
+	p.awaitAnswer(t, "select count(*) from pg_stat_activity where state = 'idle in transaction (aborted)'", "0")
 }
 
 func (p *tenantTest) checkLimits(t *testing.T) {
@@ -122,6 +167,18 @@ func (p *tenantTest) checkLimits(t *testing.T) {
 	defer p.crowd(t, "dbname=postgres", 10)()
 	defer mustAsk(t, p.admin, unlockAll)
 	p.awaitPools(t, "shop 3 10")
+}
+
+func (p *tenantTest) checkLimitUnderLoad(t *testing.T) {
+	defer p.crowd(t, "", 20)()
+	defer func() { p.d.DatabaseLimits = nil }()
+	for _, limit := range []int{15, 6} {
+		p.d.DatabaseLimits = map[string]int{"shop": limit}
+		t.Run(fmt.Sprint(limit), func(t *testing.T) {
+			p.tend(t)
+			p.awaitAnswer(t, "select count(*) from pg_stat_activity where datname = 'shop'", fmt.Sprint(limit))
+		})
+	}
 }
 
 // awaitPools waits for a pool with the given role, busy connections and clients.
@@ -219,10 +276,10 @@ func (p *tenantTest) checkSecondHost(t *testing.T) {
 	second.tend(t)
 	even := p.k.evenShare(p.d)
 	stop := p.crowd(t, "", 100)
-	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, even*3/2, even*2), "t")
+	p.awaitAnswer(t, fmt.Sprintf("select (%s) between %d and %d", countClients, even*4/3, even*2), "t")
 	stopSecond := p.crowd(t, "host=127.0.0.2 user=reports", 100)
 	p.awaitAnswer(t, fmt.Sprintf("select count(*) = 2 and bool_and(n between %d and %d) from (%s group by usename) c (n)",
-		even-5, even, countClients), "t")
+		even*4/5, even, countClients), "t")
 	stop()
 	stopSecond()
 

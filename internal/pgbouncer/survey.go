@@ -24,7 +24,7 @@ type server struct {
 	// connections is how many it has for ordinary roles.
 	connections int
 	rules       string
-	// ignoresClients reports that it cannot run watchClient, which is new in PostgreSQL 14.
+	// ignoresClients reports that it lacks client_connection_check_interval, as PostgreSQL 13 does.
 	ignoresClients bool
 }
 
@@ -45,7 +45,8 @@ func (d Directive) connect(ctx context.Context, address, role, password, databas
 	}
 	cfg.Password, cfg.TLSConfig = password, &tls.Config{ServerName: host, RootCAs: x509.NewCertPool()}
 	cfg.TLSConfig.RootCAs.AppendCertsFromPEM([]byte(d.CAs))
-	cfg.RuntimeParams = map[string]string{"application_name": "ferryman", "search_path": "pg_catalog"}
+	cfg.RuntimeParams = map[string]string{"application_name": "ferryman", "search_path": "pg_catalog",
+		"tcp_keepalives_idle": keepaliveIdle, "tcp_keepalives_interval": keepaliveInterval, "tcp_user_timeout": "23s"}
 	return pgconn.ConnectConfig(ctx, cfg)
 }
 

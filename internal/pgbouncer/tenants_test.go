@@ -229,8 +229,6 @@ func (p *tenantTest) checkReset(t *testing.T) {
 	const session = `select current_user, coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'),
 		current_setting('timezone'), to_regclass('pg_temp.own'), (select count(*) from pg_locks where locktype = 'advisory'),
 		(select count(*) from pg_listening_channels()), (select count(*) from pg_prepared_statements), (select count(*) from pg_cursors)`
-	const slowToReset = `set app.tenant = 1; do $$ begin for i in 1..500 loop execute format('create temp table t%s (a text)', i); end loop; end $$;
-		set statement_timeout = 20`
 	other, backends := p.mustConnect(t, ""), map[string]bool{}
 	for range 100 {
 		backends[mustAsk(t, other, "select pg_backend_pid()")] = true
@@ -240,8 +238,7 @@ func (p *tenantTest) checkReset(t *testing.T) {
 	}
 	want := mustAsk(t, other, session)
 	for _, sql := range []string{"set app.tenant = 1", "set search_path = one", "set role tenant", "set timezone = 'Asia/Tokyo'",
-		"create temp table own ()", "select pg_advisory_lock(1)", "listen own", "prepare own as select", "declare own cursor with hold for select",
-		slowToReset} {
+		"create temp table own ()", "select pg_advisory_lock(1)", "listen own", "prepare own as select", "declare own cursor with hold for select"} {
 		mustAsk(t, p.mustConnect(t, ""), sql)
 		until(t, func() error { // the reset does not delay the answer
 			if mustAsk(t, p.admin, "select count(*) from pg_locks where locktype = 'advisory'") != "0" {
@@ -269,6 +266,9 @@ func (p *tenantTest) checkStartupParameters(t *testing.T) {
 			for i := 0; err == nil && i < 5; i++ {
 				if got := mustAsk(t, conn, "show "+name); got != value {
 					t.Errorf("with %s, transaction %d has %s", options, i, got)
+				}
+				if name == "search_path" { // as a driver's pool does
+					mustAsk(t, p.mustConnect(t, options), "reset all")
 				}
 			}
 		}

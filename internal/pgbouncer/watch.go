@@ -21,8 +21,11 @@ const (
 )
 
 // watchQuery takes the usageName. settings changes with all that a pool remembers of its first
-// login, or that a server connection keeps from its own.
+// login, or that a server connection keeps from its own. It also ends failed resets, for which
+// PgBouncer would keep its clients waiting.
 const watchQuery = `SELECT set_config('application_name', '%s', false),
+	(SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE state = 'idle in transaction (aborted)'
+		AND starts_with(query, '` + beginReset + `;')) AS ended,
 	concat(version(), pg_is_in_recovery(), pg_conf_load_time(),
 		(SELECT sum(hashtextextended(s::text, 0)) FROM pg_db_role_setting s)) AS settings,
 	current_setting('default_transaction_read_only') AS read_only, current_database() AS database,
@@ -125,6 +128,8 @@ func (k *keeper) renewPools(ctx context.Context) error {
 			}
 		}
 	}
-	w.stale, w.flipped = false, false
+	if ctx.Err() == nil { // otherwise the next call finishes the work
+		w.stale, w.flipped = false, false
+	}
 	return nil
 }

@@ -61,7 +61,7 @@ var tenantOperations = []struct {
 // work runs random operations until stop is done.
 func (c *tenant) work(stop context.Context, record func(*tenant, string, error)) {
 	defer c.disconnect()
-	for wait.Sleep(stop, time.Duration(c.rng.Int64N(int64(time.Second)))) {
+	for wait.Sleep(stop, time.Duration(c.rng.Int64N(int64(2*time.Second)))) {
 		choice := c.rng.IntN(100)
 		for _, operation := range tenantOperations {
 			if choice -= operation.weight; choice >= 0 {

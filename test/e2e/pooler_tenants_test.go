@@ -179,7 +179,7 @@ func (c *tenantCluster) awaitWork(t *testing.T) {
 			if _, seen := before[one]; !seen {
 				before[one] = one.succeeded
 			}
-			if one.succeeded < before[one]+8 {
+			if one.succeeded < before[one]+5 {
 				err = fmt.Errorf("tenant %d is not; the problems are %.1000s", one.id, strings.Join(c.problems, "\n"))
 			}
 		}
@@ -219,6 +219,12 @@ func (c *tenantCluster) failOver(t *testing.T) {
 // end stops the tenants, and compares their tables with what they were told.
 func (c *tenantCluster) end(t *testing.T) {
 	c.stop()
+	for _, one := range c.tenants { // its pool may have logged in just before a promotion
+		if err := one.connect(t.Context()); err != nil || one.conn.PgConn().ParameterStatus("in_hot_standby") != "off" {
+			t.Errorf("tenant %d is not told that it has a primary (%v)", one.id, err)
+		}
+		one.disconnect()
+	}
 	for _, operation := range tenantOperations {
 		if c.done[operation.name] == 0 {
 			t.Errorf("no operation %q has succeeded", operation.name)

@@ -116,6 +116,9 @@ func (d Driver) PoolerCaveats(l Login) (caveats []string) {
 	switch d.Name {
 	case "":
 		caveats = append(caveats, d.Caveat)
+	case "asyncpg":
+		caveats = append(caveats, "give create_pool a reset function that does nothing; the pooler resets each session, and "+
+			"before PostgreSQL 18 the driver's own reset can cost a server connection")
 	case "django":
 		caveats = append(caveats, "set DISABLE_SERVER_SIDE_CURSORS in the database's settings")
 	case "lib/pq":
