@@ -156,12 +156,12 @@ func (c *Copier) Plan(
 // Backup returns the backup from which the restore starts.
 func (c *Copier) Backup() model.Backup { return c.job.Backup }
 
-// Restore restores into the empty directory dir.
+// Restore restores into the empty directory dir. The copy loses all outlets but keep.
 func (c *Copier) Restore(
-	ctx context.Context, dir string, progress func(model.Work), note func(string),
+	ctx context.Context, dir string, keep []model.Outlet, progress func(model.Work), note func(string),
 ) (model.RestorePoint, error) {
 	job := c.job
-	job.Dir, job.Progress, job.Note = dir, progress, note
+	job.Dir, job.Keep, job.Progress, job.Note = dir, keep, progress, note
 	point, err := c.backups.RestoreBackup(ctx, job)
 	point.Backup = cmp.Or(point.Backup, job.Backup.ID)
 	return point, err

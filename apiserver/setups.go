@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"ferryman/agent/source"
+	"ferryman/dbhooks"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/internal/host/hostfs"
 	"ferryman/internal/remote"
@@ -47,6 +48,9 @@ type setup struct {
 	SecretsDigest string `json:"secretsDigest"`
 	// Database is the package for new hosts until a report names one.
 	Database model.Package `json:"database,omitzero"`
+	// Versions are likewise those of the other packages. BackupsCA is as in unattended.Progress.
+	Versions  map[string]string `json:"versions,omitempty"`
+	BackupsCA string            `json:"backupsCA,omitempty"`
 	// FirstHost is the only host that may bootstrap the cluster.
 	FirstHost string `json:"firstHost,omitempty"`
 	// OtherPassword is that of its claim.
@@ -181,10 +185,13 @@ func (s *Server) getSetup(w http.ResponseWriter, r *http.Request) {
 	p.Operators, p.OtherPassword = last.State.Remote.Operators(st.Settings.Operators()), st.OtherPassword
 	p.Operators = slices.DeleteFunc(p.Operators, func(key model.OperatorKey) bool { return roles.isRevoked(operatorGrant(c.name, key)) })
 	p.Package, p.Networks, p.Deleting = databaseOf(last, st.Database).Name, st.Settings.Networks, c.isBeingDeleted()
+	p.BackupsCA = st.BackupsCA
 	for name, t := range st.Tickets {
 		p.Hosts[name] = t.Status
 	}
-	if h := c.hosts.Load(); h != nil && p.ID == "" {
+	if t := st.Tickets[st.FirstHost]; t != nil && t.Lasting {
+		p.Failure = st.FirstHost + " " + t.Status
+	} else if h := c.hosts.Load(); h != nil && p.ID == "" {
 		p.Failure, p.Interrupted = h.firstFailure(r.Context(), &st)
 	}
 	respondOrFail(w, r, p, err)
@@ -276,8 +283,11 @@ func (s *setups) create(request *http.Request, name string, o unattended.Order) 
 	case err != nil:
 		return err
 	}
+	versions := o.Versions
+	o.Versions = nil // a repeated order may have later ones
 	next := setup{Settings: o.Settings, Secrets: &o.Secrets, RequestDigest: digestOf(o), SecretsDigest: digestOf(o.Secrets),
-		Database: model.Package{Name: o.Settings.Package}, Former: old.Former, KeptThrough: old.KeptThrough, Kept: old.Kept}
+		Database: model.Package{Name: o.Settings.Package, Version: versions[o.Settings.Package]}, Versions: versions,
+		BackupsCA: string(o.Secrets.Backups[dbhooks.CAFile]), Former: old.Former, KeptThrough: old.KeptThrough, Kept: old.Kept}
 	var abandoned []string
 	restores := doc.Backups != nil && doc.Backups.Bootstrap != nil && !unattended.IsCopy(doc)
 	if c != nil && c.isBeingDeleted() {
@@ -304,6 +314,7 @@ func (s *setups) create(request *http.Request, name string, o unattended.Order) 
 		}
 		if r, reported := old.report(c); reported {
 			old.Database, next.Former = databaseOf(r, old.Database), r.State.Cluster
+			old.Versions = versionsOf(r)
 		} else if old.FirstHost != "" && !old.hasRun(c) {
 			abandoned = []string{old.FirstHost}
 		}
@@ -439,8 +450,8 @@ func (st *setup) inherit(old setup) {
 	if st.Settings.Networks == nil {
 		st.Settings.Networks = old.Settings.Networks
 	}
-	if st.Database.Name == "" {
-		st.Database = old.Database
+	if st.Database.Name == "" || st.Database.Name == old.Database.Name {
+		st.Database, st.Versions = old.Database, old.Versions
 	}
 }
 

@@ -51,6 +51,8 @@ type ticket struct {
 	Zone   string   `json:"zone,omitempty"`
 	Roles  []string `json:"roles,omitempty"`
 	Status string   `json:"status"`
+	// Lasting is that of a claim, until the host is ready.
+	Lasting bool `json:"lasting,omitempty"`
 }
 
 // issueTicket fills in spec.UserData, if the cluster was created here.
@@ -125,6 +127,11 @@ func databaseOf(r model.Report, known model.Package) model.Package {
 		known.Version = primary.Host.Packages[known.Name]
 	}
 	return known
+}
+
+// versionsOf returns the versions of the packages on the primary's host, or nil.
+func versionsOf(r model.Report) map[string]string {
+	return cmp.Or(r.View.Nodes[r.State.Primary.Node].Status.Host, &model.HostStatus{}).Packages
 }
 
 // forgetUsed drops the tickets of members and, once the cluster is complete, its first secrets.
@@ -212,11 +219,12 @@ func (s *setups) redeem(c *cluster, secret string, claim unattended.Claim) (host
 		}
 		host = unattended.Host{Settings: st.Settings, Cluster: c.name, Name: name, Zone: t.Zone, Roles: t.Roles,
 			First: name == st.FirstHost, Desired: string(raw), Secrets: st.Secrets}
-		switch t.Claim = digestOf(claim.Secret); {
+		switch t.Claim, t.Lasting = digestOf(claim.Secret), claim.Lasting || t.Lasting && !claim.Ready; {
 		case claim.Problem != "":
 			t.Status = ticketFailed + line(redact.Text(claim.Problem))
 		case claim.Ready:
 			t.Status = "is joining"
+		case t.Lasting:
 		default:
 			t.Status = "is installing the database"
 		}
@@ -227,13 +235,13 @@ func (s *setups) redeem(c *cluster, secret string, claim unattended.Claim) (host
 		pinned := doc.Releases[model.ReleaseKey(doc.Database.Engine, doc.Database.Version)].Package
 		if r, ok := st.report(c); ok {
 			st.Database = databaseOf(r, st.Database)
-			if primary := r.View.Nodes[r.State.Primary.Node].Status.Host; primary != nil {
-				host.Versions = primary.Packages
+			if versions := versionsOf(r); versions != nil {
+				st.Versions = versions
 			}
 		} else if pinned != nil {
 			st.Database = *pinned
 		}
-		host.Database = st.Database
+		host.Database, host.Versions = st.Database, st.Versions
 		k, keyErr := s.keyring()
 		if host.Token, err = source.ReadToken(c.tokenFile); k.Key != "" {
 			host.Files = map[string][]byte{unattended.RecordFile: []byte(k.seal(c.name, clusterRecord{host.Token, st})),

@@ -128,6 +128,8 @@ type BackupJob struct {
 	Restore  uint64 `json:"restore,omitempty"`
 	Dir      string `json:"dir,omitempty"`
 	TakeOver bool   `json:"takeOver,omitempty"`
+	// Keep exempts outlets from the isolation of a copy, which leaves its source running.
+	Keep []model.Outlet `json:"keep,omitempty"`
 	// Reclaim names another cluster. If that cluster owns the repository, PrepareBackups takes the
 	// repository back, and the data that the other cluster added must no longer be restored.
 	Reclaim string `json:"reclaim,omitempty"`

@@ -55,6 +55,8 @@ type BackupBootstrap struct {
 	// TakeOverFrom is the ID of a cluster whose repository may be taken over even if its heartbeat
 	// is recent, which suggests that it is still running. It requires FormatOperations.
 	TakeOverFrom string `json:"takeOverFrom,omitempty"`
+	// Keep applies to a copy from Repository. It requires FormatIsolation.
+	Keep []Outlet `json:"keep,omitempty"`
 }
 
 // BootstrapTarget returns what Bootstrap restores, or the zero value. p may be nil.

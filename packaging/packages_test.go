@@ -103,6 +103,9 @@ func TestUnitsAreHardened(t *testing.T) {
 		if unit == "systemd/ferryman-install@.service" {
 			most = "35" // it runs as root and writes anywhere on the host
 		}
+		if unit == "systemd/ferryman-protect-backups.service" {
+			most = "50" // it mounts for the whole host, which most settings would prevent with a namespace
+		}
 		out, ok := run(t, "systemd-analyze", "security", "--offline=true", "--no-pager", "--threshold="+most, unit)
 		lines := strings.Split(strings.TrimSpace(out), "\n")
 		t.Log(lines[len(lines)-1])

@@ -181,6 +181,7 @@ var table = []Key{
 	{Path: "backups.maxAgeBeforeUpgrade", Effect: Policy},
 	{Path: "backups.bootstrap", Effect: Backups, Later: []Value{
 		{"backups.bootstrap.takeOverFrom", model.FormatOperations, func(d model.Document) bool { return d.Backups.TakeOverFrom() != "" }},
+		{"backups.bootstrap.keep", model.FormatIsolation, func(d model.Document) bool { return len(d.Backups.KeptOutlets()) > 0 }},
 		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap", model.FormatOperations,
 			func(d model.Document) bool { return d.Backups.BootstrapTarget().IsExtended() }},
 	}},

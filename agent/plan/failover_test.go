@@ -133,6 +133,13 @@ func TestFailoverTrigger(t *testing.T) {
 				instance("n1", func(in *instance) { in.Position, in.Unproven = 60, 11 }), "promote n1 epoch 3", ""},
 			{"a crashed primary is restarted", crashed(), "start n1", ""},
 			{"a crashed primary that fails to start is replaced", crashed().failed(model.OpStart, "n1", nil), begins, ""},
+			{"but not by a replica whose disk is full", func() *sit {
+				x := crashed().failed(model.OpStart, "n1", nil)
+				for _, name := range []string{"n2", "n3"} {
+					x.service(name, func(s *model.ServiceStatus) { s.Instance.Refuses, s.Disk = "full", &model.Disk{Size: 1 << 30} })
+				}
+				return x
+			}(), "", "backoff"},
 			{"a primary whose restarts are suspended for flapping is replaced", repaired(repaired(repaired(crashed(), 5*time.Minute), 4*time.Minute), time.Second), begins, "flapping"},
 			{"a primary that keeps crashing is replaced", repaired(repaired(crashed(), 50*time.Second), 10*time.Second), begins + "; start n1", ""},
 			{"crashes before a reboot do not count", repaired(repaired(crashed(), 50*time.Second), time.Second).service("n1", func(s *model.ServiceStatus) { s.Unit.StartID = "" }), "start n1", ""},

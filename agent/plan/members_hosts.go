@@ -33,7 +33,11 @@ func OrderHosts(s model.State, v model.View, now time.Time) model.HostOrder {
 	if next := nextOutdated(c); missing <= 0 && len(nodes.replaceable) > 0 { // for their services
 		missing += len(nodes.replaceable)
 	} else if next != nil && (missing == 0 || missing < 0 && lacksWorkingHosts(c, nodes)) {
-		missing, staying = 1, facts.Filter(staying, func(n *upgrade.Node) bool { return n.ID() != next.ID() })
+		// Failing hosts stay until several new ones have their data, and occupy no zone meanwhile.
+		r := c.Rollout(model.PartDatabase)
+		missing, staying = 1, facts.Filter(staying, func(n *upgrade.Node) bool {
+			return n.ID() != next.ID() && !(r.IsOutdated(*n) && c.IsFailing(n.ID()))
+		})
 	} else if wantsTemporaryHost(c) {
 		missing = 1
 	}

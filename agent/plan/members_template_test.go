@@ -151,12 +151,17 @@ func TestTemplateChange(t *testing.T) {
 func TestNewHostsAreOrderedForTheNodesThatAreMissing(t *testing.T) {
 	t.Parallel()
 	halted := retemplating().silent("n3", time.Hour).database(func(pp *model.PartProgress) { pp.Status = model.PartHalted })
+	full := retemplating().withNewHost("a")
+	for _, name := range []string{"n1", "n2", "n3"} {
+		full.stopped(name).down(name, time.Hour)
+	}
 	for name, tt := range map[string]struct {
 		x        *sit
 		template string
 		zones    map[string]int
 	}{
 		"for the next outdated host":             {retemplating(), "large", map[string]int{"a": 1, "b": 0, "c": 1}},
+		"beside a new one, if all old ones fail": {full, "large", map[string]int{"a": 1, "b": 0, "c": 0}},
 		"for a lost one, during a halted change": {halted, "", map[string]int{"a": 1, "b": 1, "c": 0}},
 	} {
 		o := plan.OrderHosts(tt.x.s, tt.x.v, t0)

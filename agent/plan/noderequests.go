@@ -70,7 +70,11 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeR
 			switchOverForRestart(c, p, unit, r)
 		default:
 			cancelEarlierRepair(c, p, unit, r)
-			p.attempt(c, nextRequestStep(c, unit, r), r.FirstStep)
+			st := nextRequestStep(c, unit, r)
+			if install, first := packageBefore(c, unit, svc, upgrade.Next{Op: st.Op}, true); install != nil && first {
+				st = *install
+			}
+			p.attempt(c, st, r.FirstStep)
 		}
 		return
 	}

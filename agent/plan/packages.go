@@ -11,7 +11,8 @@ import (
 )
 
 // A rollout installs the packages that it adds to database.packages before it changes anything
-// else. Repair installs them on the hosts that come later.
+// else. A host that comes later gets them before its first start, and one that has lost a package
+// before a planned restart.
 
 // nextPackage returns the step for the first of the packages that n may lack, or nil.
 func nextPackage(c *facts.Cluster, n upgrade.Node, names []string, since uint64) *model.Step {
@@ -63,14 +64,19 @@ func addPackages(c *facts.Cluster, p *proposal, r facts.Rollout, steps []model.S
 	}
 }
 
-// packageForRepair returns the step for a package that n may lack, and whether the operation next
-// must wait for it. Only the first start of a new node ever waits, and for a package that no
-// rollout has proven, only during one attempt.
-func packageForRepair(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, next upgrade.Next) (st *model.Step, first bool) {
-	if next.Op != model.OpStart && !next.Done { // an extension needs its server installed
+// packageBefore returns the step for a package that n may lack, and whether the operation next must
+// wait for it. planned means that an update or an operator restarts the service. The start of a
+// primary or of a crashed replica never waits, and a new node waits for a package that no rollout
+// has proven only during one attempt.
+func packageBefore(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, next upgrade.Next, planned bool) (st *model.Step, first bool) {
+	starts := next.Op == model.OpStart
+	isNew := starts && !n.Primary && !svc.LastKnown().Initialised && (svc.Launched.Equal(model.Target{}) || keepsFailing(c, n, svc))
+	stops := slices.Contains([]model.Op{model.OpDrain, model.OpCheckpoint, model.OpStop}, next.Op) && svc.Current().Healthy
+	if planned && !isNew && (starts || stops) {
+		return nextPackage(c, n, lostPackages(c, n), 0), stops || !n.Primary
+	} else if !starts && (planned || !next.Done) { // an extension needs its server installed
 		return nil, false
 	}
-	isNew := next.Op == model.OpStart && !n.Primary && !svc.LastKnown().Initialised && svc.Launched.Equal(model.Target{})
 	complete, deployed := c.State.Complete[model.PartDatabase]
 	if st = nextPackage(c, n, complete.Packages, 0); st != nil || !isNew {
 		return st, isNew
@@ -84,4 +90,13 @@ func packageForRepair(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus,
 		return st == nil || c.Steps.AttemptsOf(*st, 0).LastClosed() != nil
 	})
 	return nextPackage(c, n, untried, 0), true
+}
+
+// lostPackages returns the deployed packages that are still listed, and that n reports as missing.
+func lostPackages(c *facts.Cluster, n upgrade.Node) []string {
+	listed := c.State.Desired(model.PartDatabase).Packages
+	return slices.DeleteFunc(slices.Clone(c.State.Complete[model.PartDatabase].Packages), func(name string) bool {
+		installed, known := n.View.Status.Packages[name]
+		return installed || !known || !slices.Contains(listed, name)
+	})
 }

@@ -35,6 +35,9 @@ func TestExtraPackages(t *testing.T) {
 		x.s.Complete[model.PartDatabase] = goal
 		return x
 	}
+	restarting := func() *sit { return deployed().rollout(func(d *model.Document) { d.Database.RestartGeneration++ }) }
+	updating := func(x *sit) *sit { return x.updating(model.PartDatabase, "n3") }
+	const preflights = "; preflight n1 1; preflight n2 1"
 	empty := func(x *sit) *sit {
 		return x.stopped("n3").service("n3", func(svc *model.ServiceStatus) {
 			svc.Launched, svc.Instance = model.Target{}, model.Instance{}
@@ -52,6 +55,10 @@ func TestExtraPackages(t *testing.T) {
 		{"a new node installs first", empty(has(deployed(), "n1", "n2")), "add-package n3", ""},
 		{"and does not start without", empty(fails(has(deployed(), "n1", "n2"), "n3")), "", "backoff"},
 		{"unless the package is unproven", empty(fails(calm(3).format(state.Format).document(list), "n3")), "start n3", ""},
+		{"an update starts no new node without", empty(updating(has(restarting(), "n1", "n2"))).
+			service("n3", func(svc *model.ServiceStatus) { svc.Selected.RestartGeneration++ }), "add-package n3" + preflights, ""},
+		{"an update stops no node that has lost one", updating(has(restarting(), "n1", "n2")).view("n3", reports(false)),
+			"add-package n3" + preflights, ""},
 		{"a crashed node does not wait", fails(has(deployed(), "n1", "n2"), "n3").stopped("n3"), "start n3", ""},
 	})
 }

@@ -95,7 +95,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.Serv
 		p.add(w)
 	}
 	next = nextOperation(c, n, next)
-	if st, first := packageForRepair(c, n, svc, next); st != nil {
+	if st, first := packageBefore(c, n, svc, next, false); st != nil {
 		if p.attempt(c, *st, 0); first {
 			return
 		}

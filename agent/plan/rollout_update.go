@@ -191,6 +191,12 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		if next.Op != model.OpVerify && needsPrimary(next.Op) {
 			u.cancelWaiting(p, "the replica must first connect to the current primary")
 		}
+		svc, _ := n.View.Status.Service(next.Service)
+		if st, first := packageBefore(c, n, svc, next, true); st != nil && u.Part == model.PartDatabase {
+			if p.attempt(c, *st, 0); first {
+				return
+			}
+		}
 		u.attempt(p, u.stepFor(next))
 	}
 }

@@ -173,6 +173,9 @@ func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 			job.Reclaim, job.TakeOver = b.ReclaimFrom, job.TakeOver && (!b.Second || b.ReclaimFrom == "")
 		}
 	}
+	if args.Bootstrap {
+		job.Keep = state.BackupPolicy().KeptOutlets()
+	}
 	selected := r.journal.selection(w.svc.Slot)
 	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore
 	job.InPlace, job.Consent = args.InPlace, args.Consent

@@ -73,6 +73,10 @@ func (c *checker) backups(d model.Document) {
 		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.FromBackup))
 	c.refuse(from.TakeOverFrom != "" && !backupPattern.MatchString(from.TakeOverFrom), "backups.bootstrap.takeOverFrom",
 		"%q is not the ID of a cluster", short(from.TakeOverFrom))
+	_, err := model.ParseOutlets(from.Keep)
+	c.refuse(err != nil, "backups.bootstrap.keep", "%v", err)
+	c.refuse(len(from.Keep) > 0 && (from.Repository == nil || !engine.ArchivesLog), "backups.bootstrap.keep",
+		"only a copy of PostgreSQL from backups.bootstrap.repository is isolated; remove the key")
 	c.refuse(from.TakeOverFrom != "" && from.Repository != nil, "backups.bootstrap", "this block has both "+
 		"takeOverFrom and repository, which is only read; keep only one")
 }

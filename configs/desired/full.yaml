@@ -328,6 +328,9 @@ backups:
     # The ID of the cluster that owns the repository. Confirms that it is down, although its
     # heartbeat is less than five minutes old.
     #takeOverFrom: orders-3f9a1c2e
+    # What a copy from another repository keeps, although it can reach other systems:
+    # foreign-servers, subscriptions or schedulers. PostgreSQL only.
+    #keep: [schedulers]
   # A second repository, with its own backups, WAL, schedule and retention. A standby cluster
   # writes its own backups here, and may then omit backups.repository. false turns it off.
   #second:

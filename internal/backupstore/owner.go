@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-const ownerName = "owner.json"
+// OwnerName is the file with the owner record.
+const OwnerName = "owner.json"
 
 // Owner is the part of the owner record that all engines share; each embeds it in its own. It names
 // the only cluster that may write to a repository, and is zero if there is no record.
@@ -29,7 +30,7 @@ func (o Owner) owner() Owner { return o }
 // ReadOwner returns the owner record in a folder of store, or the zero value if there is none.
 func ReadOwner[R OwnerRecord](ctx context.Context, store Store, folder string) (none R, err error) {
 	var record R
-	name := path.Join(folder, ownerName)
+	name := path.Join(folder, OwnerName)
 	text, err := readRecord(ctx, store, name, maxRecord)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -45,7 +46,7 @@ func ReadOwner[R OwnerRecord](ctx context.Context, store Store, folder string) (
 // WriteOwner stores the owner record in a folder of store. With first, it fails with fs.ErrExist if
 // there is one already, so that only one of two clusters that start at once succeeds.
 func WriteOwner(ctx context.Context, store Store, folder string, record OwnerRecord, first bool) error {
-	name, text := path.Join(folder, ownerName), encode(record)
+	name, text := path.Join(folder, OwnerName), encode(record)
 	if first {
 		return store.Create(ctx, name, text)
 	}
@@ -54,7 +55,7 @@ func WriteOwner(ctx context.Context, store Store, folder string, record OwnerRec
 
 // RenewOwner calls Renew for the owner record in a folder of store.
 func RenewOwner(ctx context.Context, store Store, folder string) error {
-	return Renew(ctx, store, path.Join(folder, ownerName))
+	return Renew(ctx, store, path.Join(folder, OwnerName))
 }
 
 // Claim is a cluster's request to write to a repository.

@@ -150,7 +150,7 @@ func (r *Repository) create(ctx context.Context, o Options) (none ownerRecord, e
 		// Refuse, because expiry would later delete backups that may belong to another cluster.
 		return none, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
 			"another path", ErrNotOwner,
-			ownerName)
+			OwnerName)
 	case len(objects) > 0:
 		return ownerRecord{Engine: o.Engine}, nil
 	}

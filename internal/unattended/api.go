@@ -65,6 +65,8 @@ type Order struct {
 	Secrets  Secrets  `json:"secrets"`
 	// Replaces is the ID of the lost cluster whose name this one takes.
 	Replaces string `json:"replaces,omitempty"`
+	// Versions are those of the packages, by name, with which a copy's source runs.
+	Versions map[string]string `json:"versions,omitempty"`
 }
 
 var hostLabel = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?$`)
@@ -103,6 +105,8 @@ type Progress struct {
 	// Package and Networks are those of the cluster's new hosts.
 	Package  string   `json:"package,omitempty"`
 	Networks []string `json:"networks,omitempty"`
+	// BackupsCA has the certificates for S3 with which the cluster was created.
+	BackupsCA string `json:"backupsCA,omitempty"`
 	// Created reports that `clusters create` has created the cluster.
 	Created bool `json:"created,omitempty"`
 	// Deleting reports that the server has begun to remove the cluster's hosts.
@@ -128,6 +132,8 @@ type Claim struct {
 	Secret string `json:"secret"`
 	// Problem reports why the host's attempt has failed.
 	Problem string `json:"problem,omitempty"`
+	// Lasting reports that only another Order can solve that problem.
+	Lasting bool `json:"lasting,omitempty"`
 	// Ready reports that the database is installed.
 	Ready bool `json:"ready,omitempty"`
 	// OtherPassword reports that the backups have another password than Secrets, which is kept.

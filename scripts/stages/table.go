@@ -206,6 +206,7 @@ var table = []stage{
 	{name: "operator commands", covers: agentCode + commandCode, suite: e2e, tests: "OperatorCommands", needs: "redis"},
 	{name: "backups and restores", covers: agentCode + backupCode, suite: e2e, split: true,
 		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups RestoreDrill.* SecondRepositoryOwner"},
+	{name: "shared directories", covers: "backupstore", packages: "./internal/backupstore/shared", setup: "root", wrappers: asRoot},
 	{name: "backup stores", covers: backupCode, packages: "./internal/backupstore", needs: "s3"},
 	{name: "packages", covers: hostCode, packages: "./packaging", skip: ".*Host .*Clones", needs: "packages"},
 	{name: "packages of two clones", covers: hostCode, packages: "./packaging",
@@ -273,7 +274,9 @@ var table = []stage{
 
 	// PostgreSQL.
 	{name: "PostgreSQL engine", covers: postgresCode + "^dbhooks/", suite: postgresEngine,
-		skip: "ManagedBackup.* MajorRehearsal.* PreflightFindsAnotherMajorVersion", variants: [][2]string{postgres18}},
+		skip: "ManagedBackup.* MajorRehearsal.* PreflightFindsAnotherMajorVersion CopiesRunNoScheduledJob", variants: [][2]string{postgres18}},
+	{name: "PostgreSQL copies", covers: "isolation " + backupCode, suite: postgresEngine,
+		tests: "CopiesRunNoScheduledJob ManagedBackupCopiesAreIsolated", needs: postgres15[1] + " apt=postgresql-15-cron"},
 	{name: "PostgreSQL engine backups", covers: postgresCode + backupCode, suite: postgresEngine, tests: "ManagedBackup.*",
 		skip: ".*MajorUpgrade", variants: [][2]string{postgres18}},
 	{name: "PostgreSQL versions", covers: postgresCode + "^dbhooks/", suite: postgresEngine,

@@ -23,7 +23,9 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 	s.setUpServer(t, "/usr/local/bin/provisioner")
 	create := strings.Split(s.guide(t, "Create the cluster")[0], "\n")
 	began := time.Now()
+	beforeJoining(t, aptInstall+"postgresql-15")
 	s.operate(t, stamped(create[1]))
+	beforeJoining(t, "true") // the copy's image has an older version
 	s.operate(t, stamped("{ "+create[2]+"; }"))
 	query, trust := s.application(t)
 	expect := func(sql string, want ...string) {
@@ -43,6 +45,8 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 	before := s.awaitReplaced(t)
 	primary := harness.PrimaryHost(before)
 	psql(primary, "create subscription feed connection 'host=/nowhere' publication p with (connect = false)")
+	psql(primary, "create extension postgres_fdw; create server live foreign data wrapper postgres_fdw; "+
+		"create user mapping for public server live options (password 'secret')")
 	expect("create table customers as select generate_series(1, 100) id")
 	stopWrites := s.startWrites(t, func(ctx context.Context, row int) error {
 		_, err := query(ctx, fmt.Sprintf("insert into orders values (%d)", row))
@@ -87,6 +91,14 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 	if psql(copyHost, superuser) == psql(primary, superuser) || psql(copyHost, slots) != "0" || psql(primary, slots) != "1" {
 		t.Error("the copy has the source's superuser password, or the slot of its subscription")
 	}
+	if got, want := psql(copyHost, "show server_version"), psql(primary, "show server_version"); got != want {
+		t.Errorf("the copy runs %s, and its source %s", got, want)
+	}
+	if got := psql(copyHost, "select count(*) from pg_user_mapping"); got != "0" {
+		t.Errorf("the copy has %s user mappings", got)
+	}
+	s.checkBackupsAreHidden(t, copyHost, "orders")
+	s.checkBackupsAreHidden(t, primary, "orders-copy-*")
 	s.mustFail(t, "api", "ferryman desired set dns.members=orders-all."+dnsZone, "belongs to cluster orders")
 	s.mustFail(t, "api", "ferryman desired set backups.repository.name=orders", "belongs to another cluster")
 
@@ -141,12 +153,37 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 		if got := redis("dev", "get greeting"); got != "hello" {
 			t.Errorf("the copy has %q", got)
 		}
+		harness.Slow.Until(t, "the source's backups are hidden", func() error {
+			if got := s.run(t, "dev-n1", "ls /shared/backups/cache"); got != "owner.json" {
+				return fmt.Errorf("the copy sees %s", got)
+			}
+			return nil
+		})
 		s.mustFail(t, "api", "ferryman clusters delete dev --confirm dev", "stop the clients", "--accept lost-writes")
 		s.operate(t, "for name in dev cache; do ferryman clusters delete $name --confirm $name --accept lost-writes; done")
 		if hosts := s.hosts(t); len(hosts) > 0 {
 			t.Errorf("the hosts %v are left", hosts)
 		}
 	})
+}
+
+// checkBackupsAreHidden lets the database on a host try to read, change and move a repository.
+func (s *provisionedCluster) checkBackupsAreHidden(t *testing.T, host, repository string) {
+	t.Helper()
+	for _, command := range []string{"cat backup/NAME/backup.info", "touch archive/NAME/new", "mv backup/NAME gone", "rm ferryman/NAME/owner.json"} {
+		run := func(command string) error {
+			_, err := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-Xqc",
+				"copy (select where false) to program 'cd /shared/backups; "+strings.Replace(command, "NAME", repository, 1)+"'")
+			return err
+		}
+		if err := run("ls -d backup/NAME"); err != nil {
+			t.Fatal(err)
+		}
+		harness.Slow.Until(t, "the backups are hidden", func() error { return run("! test -e backup/NAME/backup.info") })
+		if run(command) == nil {
+			t.Errorf("the database on %s can run %s for %s", host, command, repository)
+		}
+	}
 }
 
 // stamped returns a script that runs a command, and puts the elapsed seconds before its messages.

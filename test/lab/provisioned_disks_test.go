@@ -18,6 +18,7 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"ferryman/agent/plan/assess"
+	"ferryman/agent/state/proof"
 	"ferryman/internal/wait"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
@@ -76,6 +77,9 @@ func (s *provisionedCluster) outgrowDisks(t *testing.T, fault string, load func(
 		return nil
 	})
 	s.operate(t, "ferryman status || true")
+	if r, err := s.status(t.Context()); err != nil || len(r.State.Failovers) > 0 {
+		t.Errorf("there were failovers to full disks at %v (%v)", r.State.Failovers, err)
+	}
 
 	began := time.Now()
 	s.operate(t, s.guide(t, "When the disks fill up")[0])
@@ -85,9 +89,19 @@ func (s *provisionedCluster) outgrowDisks(t *testing.T, fault string, load func(
 	s.awaitWrite(t)
 	t.Logf("writes were back on a new host after %s", time.Since(began).Round(time.Second))
 	stop()
-	s.awaitReplaced(t, old...)
+	r := s.awaitReplaced(t, old...)
 	t.Logf("%v were replaced in %s", old, time.Since(began).Round(time.Second))
-	s.operate(t, "ferryman events | tail -n 50")
+	s.operate(t, "ferryman events | tail -n 150")
+	zones := map[string]bool{}
+	for _, m := range r.State.Members {
+		zones[m.Zone] = true
+	}
+	if len(zones) != len(old) {
+		t.Errorf("the new hosts are only in the zones %v", zones)
+	}
+	if why := proof.FailoverSuspension(r.State, r.Time); why != "" {
+		t.Error(why)
+	}
 	s.awaitWrite(t)
 }
 

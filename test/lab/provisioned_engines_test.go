@@ -95,13 +95,6 @@ func TestProvisionedPostgreSQL(t *testing.T) {
 func TestProvisionedVersions(t *testing.T) {
 	s := newProvisionedCluster(t, "orders")
 	older, newer := postgresCluster{s.labCluster}.availableVersions(t)
-	beforeJoining := func(script string) {
-		const dir = "/run/lab/.template/etc/systemd/system/ferryman-join.service.d"
-		unit := fmt.Sprintf("[Service]\nTimeoutStartSec=0\nExecStartPre=sh -ec '%s'\n", script)
-		if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/image.conf", []byte(unit), 0o644)); err != nil {
-			t.Fatal(err)
-		}
-	}
 	pin := func(v debVersion) []string {
 		return []string{"database.version=" + v.number(),
 			fmt.Sprintf("'releases.postgresql/%s={package: {name: postgresql-15, version: %q}}'", v.number(), v)}
@@ -114,13 +107,13 @@ func TestProvisionedVersions(t *testing.T) {
 		}
 	}
 	const upgrade = aptInstall + "postgresql-15"
-	beforeJoining(upgrade)
+	beforeJoining(t, upgrade)
 	s.setUpServer(t, "/usr/local/bin/provisioner")
 	s.operate(t, strings.Split(s.guide(t, "Create the cluster")[0], "\n")[1]+
 		" --set rollout.bake=1s --set rollout.minHealthy=1s --set "+strings.Join(pin(older), " --set "))
 	expect(older)
 
-	beforeJoining(`cd /srv/packages; perl -00 -ni -e "print unless /^Package: postgresql-15$$/m && /^Version: ` + older.number() +
+	beforeJoining(t, `cd /srv/packages; perl -00 -ni -e "print unless /^Package: postgresql-15$$/m && /^Version: ` + older.number() +
 		`/m" Packages; apt-get update; ` + upgrade)
 	lost := harness.Replicas(s.awaitReplaced(t))[0]
 	s.lab(t, "kill", lost)

@@ -55,7 +55,7 @@ func TestProvisionedExtensions(t *testing.T) {
 	})
 	guide := s.guide(t, "Extensions and patches")
 	list := func(names string) string {
-		return strings.TrimSpace(strings.Replace(guide[0], "postgresql-17-pgvector", names, 1))
+		return strings.TrimSpace(strings.Replace(guide[0], "postgresql-15-postgis-3", names, 1))
 	}
 	const preload = " database.parameters.shared_preload_libraries=vector"
 	// versionOf returns the version of a package, which all hosts must have alike.

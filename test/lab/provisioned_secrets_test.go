@@ -254,7 +254,7 @@ func TestProvisionedSecrets(t *testing.T) {
 	s.lab(t, append([]string{"kill"}, old...)...)
 	s.awaitOutput(t, "api", "clusters orders", "stale|critical")
 	s.operate(t, withKey("second-id", "second-secret")+"rm orders-password\n"+
-		strings.TrimSpace(s.guide(t, "Replace a lost cluster")[0])+" --ca-file s3-ca.pem --yes --accept lost-writes")
+		strings.TrimSpace(s.guide(t, "Replace a lost cluster")[0])+" --yes --accept lost-writes")
 	for _, host := range s.hosts(t) {
 		if !slices.Contains(old, host) {
 			s.run(t, host, "PGPASSWORD="+password+superuserLogin)

@@ -278,3 +278,12 @@ func (s *provisionedCluster) checkRows(t *testing.T, read func(context.Context) 
 		t.Errorf("%d of %d acknowledged rows are missing: %v", len(written), count, written)
 	}
 }
+
+// beforeJoining makes each later host run a script first, as if its image were different.
+func beforeJoining(t *testing.T, script string) {
+	const dir = "/run/lab/.template/etc/systemd/system/ferryman-join.service.d"
+	unit := fmt.Sprintf("[Service]\nTimeoutStartSec=0\nExecStartPre=sh -ec '%s'\n", script)
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/image.conf", []byte(unit), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+}

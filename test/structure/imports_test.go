@@ -52,6 +52,7 @@ var folders = []struct {
 	{"internal/host/hostfs", nil},
 	{"internal/backupstore", []string{"model"}},
 	{"internal/backupstore/s3", []string{"internal/backupstore"}},
+	{"internal/backupstore/shared", []string{"internal/backupstore"}},
 	{"internal/dbca", []string{"model"}},
 	{"internal/host/child", nil},
 	{"internal/host/dirwatch", []string{"model"}},
@@ -168,6 +169,7 @@ var folders = []struct {
 	{pg + "private", []string{
 		"dbhooks", pg + "conf", pg + "datadir", pg + "postmaster", pg + "session", pg + "subprocess", "model",
 	}},
+	{pg + "isolation", []string{pg + "private", pg + "session", "model"}},
 	{pg + "slotcopy", []string{
 		pg + "conf", pg + "control", pg + "fsutil", pg + "postmaster", pg + "replslot", pg + "report",
 		pg + "session", pg + "wal", "internal/wait", "model",
@@ -184,7 +186,7 @@ var folders = []struct {
 	}},
 	{pg + "backup", []string{
 		"dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
-		pg + "monitor", pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "repair", pg + "report",
+		pg + "isolation", pg + "monitor", pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "repair", pg + "report",
 		pg + "server", pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal", "internal/backupstore",
 		"internal/wait", "model",
 	}},
@@ -417,7 +419,7 @@ var folders = []struct {
 	{"apiserver/provision", []string{"model"}},
 	{"apiserver", []string{
 		"agent/source", "apiserver/dashboard", "apiserver/fleet", "apiserver/fleetstore", "apiserver/provision",
-		"dbhooks/builtin", "internal/dbca", "internal/host/dirwatch", "internal/remote", "internal/text",
+		"dbhooks", "dbhooks/builtin", "internal/dbca", "internal/host/dirwatch", "internal/remote", "internal/text",
 		"internal/text/redact", "internal/unattended", "internal/wait", "model",
 		"agent/state/recovery",
 	}},
@@ -484,6 +486,7 @@ var folders = []struct {
 		cmd + "support/preview", "model", "render",
 	}},
 	{cmd + "commands/recovery", []string{
+		"dbhooks/builtin",
 		"agent", "agent/cluster", "agent/config", "agent/database", "agent/plan", "agent/plan/assess",
 		"agent/rpc", "agent/source", "agent/state", "agent/state/ancestry", "apiserver/fleet", cmd + "cli",
 		cmd + "contexts", cmd + "support/host", cmd + "support/quickstart", "internal/wait",
@@ -491,8 +494,8 @@ var folders = []struct {
 		"agent/state/recovery",
 	}},
 	{cmd + "commands/servers", []string{
-		"agent", "agent/config", "agent/installer", "agent/setup", "agent/source", "agent/telemetry",
-		"apiserver", "apiserver/fleet", cmd + "cli", cmd + "support/host", cmd + "support/onhost",
+		"agent", "agent/config", "agent/installer", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry",
+		"internal/backupstore/shared", "apiserver", "apiserver/fleet", cmd + "cli", cmd + "support/host", cmd + "support/onhost",
 		cmd + "support/quickstart", "dbhooks/demodb", "dbhooks/engine", "demo/sandbox", "internal/dbca",
 		"internal/text/redact", "internal/unattended", "internal/wait", "model", "systemd",
 		"internal/pgbouncer",
@@ -559,7 +562,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "apiserver/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/internal/yamlstruct", "agent/patroni", "agent/source", cmd + "cli", cmd + "support/edit"},
-	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/handback", pg + "datadir", pg + "serverconf", pg + "session", "internal/host/atomicfile", "internal/host/dirwatch", "internal/host/osinfo", "internal/pgbouncer", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/handback", pg + "datadir", pg + "serverconf", pg + "session", "internal/backupstore/shared", "internal/host/atomicfile", "internal/host/dirwatch", "internal/host/osinfo", "internal/pgbouncer", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {cmd + "cli", cmd + "commands/servers", cmd + "commands/setup"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/internal/peers", "agent/rpc"},

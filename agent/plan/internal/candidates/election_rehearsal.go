@@ -14,7 +14,7 @@ import (
 func WhyNoFailoverCandidate(c *facts.Cluster) string {
 	v := rehearse(c, model.Failover{}, "").Verdict()
 	n, _ := c.Node(v.Node)
-	switch _, live := c.LiveInstance(n); {
+	switch in, live := c.LiveInstance(n); {
 	case v.Outcome == election.CatchUp:
 	case v.Outcome != election.Promote:
 		return v.Reason
@@ -22,9 +22,14 @@ func WhyNoFailoverCandidate(c *facts.Cluster) string {
 		return "no replica that is eligible for promotion is known to have all of the primary's data"
 	case !live && c.PrimaryService().Up():
 		return "the most advanced replica, " + n.Name() + ", is not running"
+	case in.Refuses != "" && c.ServiceOn(n).Disk != nil && c.ServiceOn(n).Disk.Free < promotionSpace:
+		return "the disk of the most advanced replica, " + n.Name() + ", is full"
 	}
 	return ""
 }
+
+// promotionSpace is the size of the WAL segment that PostgreSQL copies for a new timeline.
+const promotionSpace = 16 << 20
 
 // CompleteReplica returns the replica that a failover would promote without asking the primary, if
 // synchronous replication proves that it has every acknowledged write. Otherwise it says why not.

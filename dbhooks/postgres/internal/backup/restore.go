@@ -18,6 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/isolation"
 	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -222,6 +223,9 @@ func (c *RestoredCopy) finishRecovery(
 	if err := wal.ReserveTimelines(c.dirs.Data(), taken); err != nil {
 		return none, err
 	}
+	if c.isClone() { // the WAL would have images of the pages with the passwords
+		settings = append(settings, conf.Set("full_page_writes", "off"))
+	}
 	s, err := c.replayAndPromote(ctx, settings...)
 	if err != nil {
 		return none, err
@@ -239,14 +243,14 @@ func (c *RestoredCopy) finishRecovery(
 	if err == nil && (!c.Target.Time.IsZero() || c.Target.NeedsSearch()) {
 		err = c.checkUnfinishedDrops(ctx, session, point)
 	}
+	if err == nil && c.isClone() { // before an index's functions run
+		err = isolation.Apply(ctx, s.Server, session.Database, c.Keep, c.Notef)
+	}
 	if err == nil {
 		err = c.repairCollations(ctx, s, session)
 	}
 	if err == nil && c.Dir == "" {
 		err = c.admitAgent(ctx, s, session)
-	}
-	if err == nil && c.isClone() {
-		err = c.detachSubscriptions(ctx, session)
 	}
 	if err == nil {
 		err = s.shutDownCleanly(ctx)
@@ -277,26 +281,6 @@ func (c *RestoredCopy) detachArchive() error {
 		}
 		return err
 	})
-}
-
-// detachSubscriptions keeps a copy from using the publishers' slots, which belong to its source: an
-// enabled subscription would consume them, and DROP SUBSCRIPTION would drop them. It updates the
-// shared catalog, because ALTER SUBSCRIPTION needs a session in each database.
-func (c *RestoredCopy) detachSubscriptions(ctx context.Context, client *session.Client) error {
-	var detached []string
-	err := client.Query(ctx, `with changed as (
-		update pg_subscription set subenabled = false, subslotname = null
-		where subslotname is not null returning subname)
-	select coalesce(json_agg(subname order by subname), '[]') from changed`, &detached)
-	if err != nil {
-		return fmt.Errorf("cannot disable the subscriptions of the restored database: %w", err)
-	}
-	if len(detached) > 0 {
-		c.Notef("disabled the subscriptions of the copy (%s), because the source cluster uses their "+
-			"replication slots; to resume one, set its slot_name and enable it with ALTER SUBSCRIPTION",
-			strings.Join(detached, ", "))
-	}
-	return nil
 }
 
 // keptSettings returns the settings that the scratch server records in pg_control and the WAL. They

@@ -243,6 +243,9 @@ func (c *RestoredCopy) replayAndPromote(ctx context.Context, settings ...conf.Se
 	if err != nil {
 		return nil, err
 	}
+	if c.Plan.Database.Major() >= 17 { // a login trigger could reach another system
+		kept = append(kept, conf.Set("event_triggers", "off"))
+	}
 	c.begin("is replaying WAL onto backup "+c.Base.Label, 0)
 	s, err := c.manager.startScratch(c.program, c.dirs.Data(), slices.Concat(c.recoverySettings(), kept, settings,
 		[]conf.Setting{conf.Set("hot_standby", "off"), conf.Set("recovery_target_action", "promote")}))

@@ -17,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/isolation"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -153,6 +154,9 @@ func (c *RestoredCopy) checkData(ctx context.Context, s *scratchServer, client *
 		if err := s.rollBackPrepared(ctx, p.Database, p.GID); err != nil {
 			return err
 		}
+	}
+	if err := isolation.Apply(ctx, s.Server, client.Database, nil, func(string, ...any) {}); err != nil {
+		return err
 	}
 	for _, database := range server.Databases {
 		if err := c.amcheck(ctx, s, database); err != nil {

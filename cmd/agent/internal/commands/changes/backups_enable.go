@@ -36,6 +36,8 @@ type backupsEnabler struct {
 	repository      model.Repository
 	// envPrefix precedes the names of the variables with the S3 key.
 	envPrefix string
+	// knownCAs are the defaults of caFile, by S3 endpoint.
+	knownCAs map[string]string
 }
 
 // BackupsEnableCommand returns the one command under `backups` that changes the desired state.
@@ -275,6 +277,8 @@ func (b *backupsEnabler) accessFiles(needsKey bool) (files []rpc.BackupSecret, _
 			return nil, cli.Usage("--ca-file: %w", err)
 		}
 		add(dbhooks.CAFile, authorities)
+	} else if s3 := b.repository.S3; s3 != nil && b.knownCAs[s3.Endpoint] != "" {
+		add(dbhooks.CAFile, []byte(b.knownCAs[s3.Endpoint]))
 	}
 	return files, nil
 }

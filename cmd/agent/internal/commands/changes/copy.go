@@ -33,7 +33,8 @@ const copyEnvPrefix = "COPY_"
 // clusterCopier is one run of `ferryman clusters copy`.
 type clusterCopier struct {
 	clusterCreator
-	to string
+	to   string
+	keep cli.Outlets
 }
 
 // ClustersCopyCommand returns `ferryman clusters copy`.
@@ -46,7 +47,7 @@ there. The copy becomes the current context. Run it in the directory with SOURCE
 
 The copy has the source's parameters, access rules, roles and their passwords. It gets its own CA,
 superuser password, backup key and repository, by default beside the source's. It has DNS names
-only with --dns-zone. Its subscriptions are disabled, but foreign servers and scheduled jobs work.
+only with --dns-zone. Its foreign servers, subscriptions and scheduled jobs are disabled.
 
 For S3, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY read the source's backups, and are removed from
 the copy once it is restored. The copy keeps another key, from COPY_AWS_ACCESS_KEY_ID and
@@ -66,6 +67,7 @@ The command is safe to repeat.`,
 		}}
 	k.addFlags(c)
 	k.addContextFlag(c)
+	k.keep.AddFlag(c)
 	f := c.Flags()
 	f.StringVar(&k.to, "to", "", "`target`, as for \"ferryman restore\", but not an LSN")
 	f.IntVar(&k.nodes, "nodes", 0, "number of hosts (default: 1, or the source's for NDB Cluster)")
@@ -120,6 +122,10 @@ func (k *clusterCopier) copy(sourceName string) error {
 	if err != nil {
 		return err
 	}
+	if primary := last.View.Nodes[last.State.Primary.Node].Status.Host; primary != nil {
+		k.order.Versions = primary.Packages
+	}
+	k.rememberCA(p, origin)
 	if err := k.readSourceSecrets(sourceName, origin); err != nil {
 		return err
 	} else if err := cmp.Or(k.checkOwnAccess(origin, doc.Provisioning.Template),
@@ -129,7 +135,7 @@ func (k *clusterCopier) copy(sourceName string) error {
 	backups := model.BackupPolicy{Repository: own}
 	if existing.ID != "" {
 		backups.Bootstrap = old.Backups.Bootstrap
-		cli.Say(k.cmd, "warning: %s exists, so --to has no effect; delete it first, or choose another name", k.name)
+		cli.Say(k.cmd, "warning: %s exists, so --to and --keep have no effect; delete it first, or choose another name", k.name)
 	} else if backups.Bootstrap, err = k.chooseTarget(&from, last, origin); err != nil {
 		return err
 	}
@@ -225,7 +231,7 @@ func (k *clusterCopier) chooseTarget(from *clusterCreator, r model.Report, origi
 		return nil, err
 	}
 	return &model.BackupBootstrap{Repository: &origin, Time: t.Time, Backup: t.Backup, RestorePoint: t.RestorePoint,
-		BeforeXID: t.BeforeXID, AfterXID: t.AfterXID}, nil
+		BeforeXID: t.BeforeXID, AfterXID: t.AfterXID, Keep: k.keep}, nil
 }
 
 // revertUndeployed returns the changes that take back the packages, parameters and template of a

@@ -158,6 +158,9 @@ func (k *clusterCreator) run() error {
 	if order.Settings, err = k.hostSettings(p); err != nil {
 		return err
 	}
+	if old, _ := source.Parse([]byte(p.Desired), ""); k.fromBackups && old.Backups != nil { // there may be none
+		k.rememberCA(p, old.Backups.Repository)
+	}
 	resumes := p.Incomplete && order.Replaces == p.Former
 	if k.fromBackups && !resumes {
 		if err := k.confirmReplacement(p, order.Replaces); err != nil {
@@ -187,6 +190,13 @@ func (k *clusterCreator) run() error {
 		return contexts.Save(k.context)
 	}
 	return k.await()
+}
+
+// rememberCA uses the CA with which the cluster of p reached its repository for that S3 service.
+func (k *clusterCreator) rememberCA(p unattended.Progress, r model.Repository) {
+	if r.S3 != nil {
+		k.backups.knownCAs = map[string]string{r.S3.Endpoint: p.BackupsCA}
+	}
 }
 
 // connect prepares the context, whose files it stores with the user's other settings.

@@ -25,6 +25,7 @@ type restorer struct {
 	into, slot, repository       string
 	second, dry, noWait, cancel  bool
 	costs                        cli.Costs
+	keep                         cli.Outlets
 	// local is the agent's report, once openCopier has asked for it.
 	local rpc.LocalReport
 }
@@ -44,7 +45,8 @@ NDB differs: it loads a backup only into a cluster without tables.
 
 With --into, restore a copy into a directory on this host instead, and leave the cluster
 alone. Run that as the database's user. With --repository, the copy can come from a repository
-that the desired state does not name.`,
+that the desired state does not name. Its foreign servers, subscriptions and scheduled jobs are
+disabled.`,
 		Example: `ferryman restore --to "2027-01-15 09:30 UTC" --dry-run
 ferryman restore --to "10m ago"
 ferryman restore --to before-xid:48213377
@@ -62,8 +64,10 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 					return cli.Usage("--%s is empty; give it a value, or leave it out", name)
 				}
 			}
-			if r.slot != "" && r.into == "" {
-				return cli.Usage("--slot applies only to --into")
+			for _, name := range []string{"slot", "keep"} {
+				if c.Flags().Changed(name) && r.into == "" {
+					return cli.Usage("--%s applies only to --into", name)
+				}
 			}
 			if r.repository != "" && r.into == "" {
 				return cli.Usage("--repository applies only to --into; to create a cluster from another repository, " +
@@ -89,6 +93,7 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 	f.StringVar(&r.fromBackup, "from-backup", "", "start from the backup with this `ID` instead of the last one "+
 		"before the target (PostgreSQL)")
 	secondFlag(c, &r.second)
+	r.keep.AddFlag(c)
 	f.StringVar(&r.repository, "repository", "", "with --into, read this repository: a YAML `file` with the keys of "+
 		"backups.repository, or those keys in braces")
 	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")

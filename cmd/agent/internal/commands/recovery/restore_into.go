@@ -18,6 +18,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/cmd/agent/internal/support/host"
+	"ferryman/dbhooks/builtin"
 	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 	"ferryman/render"
@@ -38,6 +39,9 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	db, err := cfg.Service(r.slot)
 	if err != nil {
 		return err
+	}
+	if len(r.keep) > 0 && !builtin.Resolve(db.Engine).ArchivesLog {
+		return cli.Usage("--keep applies only to PostgreSQL")
 	}
 	dir, err := checkCopyDir(r.into, db.DataDir)
 	if err != nil {
@@ -76,7 +80,7 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 		return cli.Usage("--into: %w", err)
 	}
 	cli.Say(c, "restoring backup %s (finished %s) into %s", base.ID, render.Timestamp(base.Ended), dir)
-	point, err := copier.Restore(c.Context(), dir, progress, note)
+	point, err := copier.Restore(c.Context(), dir, r.keep, progress, note)
 	if err == nil {
 		err = atomicfile.SyncTree(dir)
 	}

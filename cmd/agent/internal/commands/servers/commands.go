@@ -6,5 +6,5 @@ import "github.com/spf13/cobra"
 // Commands returns the group's commands in the order of the help.
 func Commands(version string) []*cobra.Command {
 	return []*cobra.Command{agentCommand(version), watchTrialCommand(), guardCommand(version), poolerCommand(), databaseCommand(),
-		installCommand(), apiServerCommand(), demoCommand(), demoAPIServerCommand(), demodbCommand()}
+		installCommand(), protectBackupsCommand(), apiServerCommand(), demoCommand(), demoAPIServerCommand(), demodbCommand()}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -38,6 +39,8 @@ const (
 	provisionedTelemetryListen = ":7442"
 )
 
+var errUnknownCA = errors.New("the certificate of the S3 service is from an unknown CA, whose file --ca-file must name")
+
 // unattendedJoin is one attempt of a provisioned host to become a node.
 type unattendedJoin struct {
 	quickStart
@@ -56,7 +59,7 @@ func joinUnattendedCommand() *cobra.Command {
 			}
 			err := u.run(c.Context())
 			if err != nil { // nobody reads this host's log
-				_, _ = u.claim(c.Context(), unattended.Claim{Problem: err.Error()})
+				_, _ = u.claim(c.Context(), unattended.Claim{Problem: err.Error(), Lasting: errors.Is(err, errUnknownCA)})
 			}
 			return err
 		}}
@@ -112,7 +115,9 @@ func (u *unattendedJoin) run(ctx context.Context) error {
 		return err
 	}
 	inherited, err := u.inheritedPassword(ctx, h, doc)
-	if err != nil {
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return errUnknownCA
+	} else if err != nil {
 		return err
 	}
 	ready := unattended.Claim{Ready: true, OtherPassword: inherited != "" && inherited != h.Secrets.Password}

@@ -1,0 +1,48 @@
+package shared
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestProtect(t *testing.T) {
+	if os.Getuid() != 0 || os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
+		t.Skip("needs root and namespaces of its own; run it with scripts/lab/test")
+	}
+	dir, outside := t.TempDir(), t.TempDir()
+	const other, own = `{"cluster":"orders-1"}`, `{"cluster":"own-1"}`
+	for name, content := range map[string]string{"ferryman/orders/owner.json": other, "backup/orders/data": "", "archive/orders/data": "",
+		"cache/owner.json": other, "cache/data": "", "ferryman/own/owner.json": own, "backup/own/data": "",
+		// Any cluster can create these.
+		"backup/owner.json": other, "ferryman/link/owner.json": other} {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700), os.WriteFile(dir+"/"+name, []byte(content), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.Symlink(outside, dir+"/backup/link"); err != nil {
+		t.Fatal(err)
+	}
+	accessTo := func(folder string) Access {
+		if _, err := os.Stat(folder + "/data"); os.WriteFile(folder+"/data", nil, 0o600) == nil {
+			return Write
+		} else if err == nil {
+			return Read
+		}
+		return Hidden
+	}
+	for _, step := range [][2]Access{{Unchanged, Read}, {Hidden, Hidden}, {Unchanged, Hidden}, {Hidden, Hidden}, {Read, Read},
+		{Write, Write}, {Hidden, Hidden}, {Write, Write}} {
+		err := Protect(dir, func(_, owner string) Access { return map[string]Access{"orders-1": step[0], "own-1": Write}[owner] })
+		if err != nil {
+			t.Error(err)
+		}
+		for folder, want := range map[string]Access{dir + "/backup/orders": step[1], dir + "/archive/orders": step[1], dir + "/cache": step[1],
+			dir + "/backup/own": Write, outside: Write} {
+			if got := accessTo(folder); got != want {
+				t.Fatalf("after the policy %d, the access to %s is %d; want %d", step[0], folder, got, want)
+			}
+		}
+	}
+}
