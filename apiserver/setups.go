@@ -283,6 +283,11 @@ func (s *setups) create(request *http.Request, name string, o unattended.Order) 
 	case err != nil:
 		return err
 	}
+	if !callerOf(request).may(remote.RoleAdministrator, "") {
+		if o.Settings, err = keepHostSettings(old.Settings, o.Settings); err != nil {
+			return err
+		}
+	}
 	versions := o.Versions
 	o.Versions = nil // a repeated order may have later ones
 	next := setup{Settings: o.Settings, Secrets: &o.Secrets, RequestDigest: digestOf(o), SecretsDigest: digestOf(o.Secrets),

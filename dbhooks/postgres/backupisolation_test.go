@@ -81,10 +81,15 @@ func TestCopiesRunNoScheduledJob(t *testing.T) {
 		t.Skip("needs pg_cron; scripts/lab/test installs it and runs this")
 	}
 	c := startBackupCluster(t, map[string]string{"shared_preload_libraries": "pg_cron"})
-	c.primary.ask("create extension pg_cron; select cron.schedule('0 0 29 2 *', 'select')")
+	c.primary.ask("create extension pg_cron; select cron.schedule('0 0 29 2 *', 'select') from generate_series(1, 3)")
+	c.primary.ask("select cron.alter_job(2, active := false)")
 	c.backUp(c.primary, true)
-	const active = "select active from cron.job"
-	c.bootstrapFrom(func(*dbhooks.BackupJob) {}).answers(active, "f")
+	const active = "select bool_or(active) from cron.job"
+	var said string
+	c.bootstrapFrom(func(job *dbhooks.BackupJob) { job.Note = func(note string) { said += note } }).answers(active, "f")
+	if !strings.Contains(said, "jobid in (1, 3)") {
+		t.Errorf("the notes do not name the jobs that were active: %q", said)
+	}
 	c.bootstrapFrom(func(job *dbhooks.BackupJob) { job.Keep = []model.Outlet{model.OutletSchedulers} }).answers(active, "t")
 	c.bootstrapFrom(func(job *dbhooks.BackupJob) { job.TakeOver = true }).answers(active, "t")
 }

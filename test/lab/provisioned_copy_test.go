@@ -99,6 +99,11 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 	}
 	s.checkBackupsAreHidden(t, copyHost, "orders")
 	s.checkBackupsAreHidden(t, primary, "orders-copy-*")
+	s.invite(t, "dev", "")
+	s.checkKeptOut(t, "dev", "orders")
+	s.mustFail(t, "api", as("dev")+"ferryman desired set backups.second.repository='{path: /shared/backups, name: deleted}' --yes", "no administrator")
+	s.operate(t, "ferryman operators revoke dev")
+	s.checkKeptOut(t, "dev", "orders-copy")
 	s.mustFail(t, "api", "ferryman desired set dns.members=orders-all."+dnsZone, "belongs to cluster orders")
 	s.mustFail(t, "api", "ferryman desired set backups.repository.name=orders", "belongs to another cluster")
 
@@ -170,7 +175,8 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 // checkBackupsAreHidden lets the database on a host try to read, change and move a repository.
 func (s *provisionedCluster) checkBackupsAreHidden(t *testing.T, host, repository string) {
 	t.Helper()
-	for _, command := range []string{"cat backup/NAME/backup.info", "touch archive/NAME/new", "mv backup/NAME gone", "rm ferryman/NAME/owner.json"} {
+	for _, command := range []string{"cat backup/NAME/backup.info", "touch archive/NAME/new", "mv backup/NAME gone", "rm ferryman/NAME/owner.json",
+		"mv backup gone", "mv ferryman gone"} {
 		run := func(command string) error {
 			_, err := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-Xqc",
 				"copy (select where false) to program 'cd /shared/backups; "+strings.Replace(command, "NAME", repository, 1)+"'")

@@ -130,19 +130,24 @@ func TestFullDisksOfPostgreSQL(t *testing.T) {
 func TestFullDisksOfRedis(t *testing.T) {
 	s := newProvisionedCluster(t, "cache")
 	s.createOnSmallDisks(t, "900M", "redis", s.guide(t, "Redis and NDB Cluster")[0])
+	do := s.redisClient(t)
+	s.startWrites(t, func(ctx context.Context, row int) error { return do(ctx, "sadd", "rows", row).Err() })
+	filler := strings.Repeat("x", 300<<10)
+	// Redis survives a full disk. A crash could lose writes, for which the old hosts would be kept.
+	s.outgrowDisks(t, "true", func(ctx context.Context) error { return do(ctx, "set", "bulk", filler).Err() })
+	s.checkRows(t, func(ctx context.Context) ([]string, error) { return do(ctx, "smembers", "rows").StringSlice() })
+}
+
+// redisClient returns a function that runs a command on a new connection to the cluster cache.
+func (s *provisionedCluster) redisClient(t *testing.T) func(context.Context, ...any) *goredis.Cmd {
 	authorities := x509.NewCertPool()
 	authorities.AppendCertsFromPEM([]byte(s.file(t, "cache-ca.pem")))
 	password := s.file(t, "cache-password")
-	do := func(ctx context.Context, args ...any) *goredis.Cmd {
+	return func(ctx context.Context, args ...any) *goredis.Cmd {
 		dialer := &tls.Dialer{NetDialer: &net.Dialer{Resolver: labResolver}, Config: &tls.Config{RootCAs: authorities}}
 		client := goredis.NewClient(&goredis.Options{Addr: "cache." + dnsZone + ":6379", Password: password, MaxRetries: -1,
 			Dialer: dialer.DialContext})
 		defer client.Close()
 		return client.Do(ctx, args...)
 	}
-	s.startWrites(t, func(ctx context.Context, row int) error { return do(ctx, "sadd", "rows", row).Err() })
-	filler := strings.Repeat("x", 300<<10)
-	// Redis survives a full disk. A crash could lose writes, for which the old hosts would be kept.
-	s.outgrowDisks(t, "true", func(ctx context.Context) error { return do(ctx, "set", "bulk", filler).Err() })
-	s.checkRows(t, func(ctx context.Context) ([]string, error) { return do(ctx, "smembers", "rows").StringSlice() })
 }

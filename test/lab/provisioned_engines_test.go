@@ -113,8 +113,8 @@ func TestProvisionedVersions(t *testing.T) {
 		" --set rollout.bake=1s --set rollout.minHealthy=1s --set "+strings.Join(pin(older), " --set "))
 	expect(older)
 
-	beforeJoining(t, `cd /srv/packages; perl -00 -ni -e "print unless /^Package: postgresql-15$$/m && /^Version: ` + older.number() +
-		`/m" Packages; apt-get update; ` + upgrade)
+	beforeJoining(t, `cd /srv/packages; perl -00 -ni -e "print unless /^Package: postgresql-15$$/m && /^Version: `+older.number()+
+		`/m" Packages; apt-get update; `+upgrade)
 	lost := harness.Replicas(s.awaitReplaced(t))[0]
 	s.lab(t, "kill", lost)
 	replacementWait.ForReport(t, "a new host has joined", s.status, harness.Holds(func(r model.Report) bool {

@@ -137,6 +137,17 @@ func TestProvisionedExtensions(t *testing.T) {
 				versionOf(t, name)
 			}
 		}},
+		scenario{"template and parameters", func(t *testing.T) {
+			old := s.hosts(t)
+			s.operate(t, "ferryman desired set provisioning.template=large database.parameters.work_mem=8MB --wait")
+			if r := s.awaitReplaced(t, old...); slices.ContainsFunc(r.State.Steps, func(st model.Step) bool {
+				return st.Op == model.OpStart && !st.Open() && st.Outcome.Status == model.StatusFailed
+			}) {
+				t.Error("a new host has failed to start")
+			}
+			versionOf(t, "postgresql-pltcl-15")
+			checkVector(t)
+		}},
 		scenario{"patches", func(t *testing.T) {
 			host, before := s.hosts(t)[0], versionOf(t, "pgbackrest")
 			s.operate(t, guide[1])

@@ -6,11 +6,15 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"ferryman/agent/state"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -96,7 +100,7 @@ ferryman api-server restore --provisioner /usr/local/bin/running --package ferry
 }
 
 // TestServerLossAfterUpgrade begins with a server, two teams' Redis clusters and the invitations of
-// the last release, and upgrades only the server.
+// the last release. It upgrades the server, and then the hosts of one cluster.
 func TestServerLossAfterUpgrade(t *testing.T) {
 	s := newProvisionedCluster(t, "cache")
 	s.run(t, "api", "mv /srv/ferryman_*.deb /root/")
@@ -113,7 +117,7 @@ func TestServerLossAfterUpgrade(t *testing.T) {
 	s.operate(t, "ferryman operators revoke carol; cp /usr/bin/ferryman released")
 
 	// The upgrade itself revokes nothing.
-	s.run(t, "api", "dpkg -i /root/ferryman_*.deb")
+	s.run(t, "api", "rm /srv/ferryman_*.deb; mv /root/ferryman_*.deb /srv/; dpkg -i /srv/ferryman_*.deb")
 	s.setUpServer(t, "/usr/local/bin/provisioner")
 	harness.Slow.Until(t, "the agents have found the server", func() error {
 		_, err := s.try("api", "sh", "-c", "ferryman nodes && ferryman nodes --context billing && "+as("vic")+"ferryman nodes")
@@ -129,6 +133,7 @@ func TestServerLossAfterUpgrade(t *testing.T) {
 for name in admin viewer; do sed -n "s/.*${name}Token.: .\([A-Z0-9]*\).*/\1/p" tokens.json >new-$name; `+listWithToken+`new-$name; done`)
 	s.mustFail(t, "api", as("carol")+"ferryman clusters", "token")
 	s.mustFail(t, "api", as("vic")+"ferryman nodes", "token")
+	s.upgradeHosts(t)
 	s.checkTeamsApart(t)
 
 	s.loseServer(t)
@@ -136,9 +141,30 @@ for name in admin viewer; do sed -n "s/.*${name}Token.: .\([A-Z0-9]*\).*/\1/p" t
 	s.operate(t, as("erin")+"ferryman nodes")
 	for _, revoked := range []string{"carol", "frank"} {
 		s.mustFail(t, "api", as(revoked)+"ferryman nodes", "rejected")
+		s.checkKeptOut(t, revoked, "cache")
 	}
 	s.operate(t, quickRollouts)
 	s.replaceByFailure(t, harness.Replicas(s.awaitReplaced(t))[0])
+}
+
+// upgradeHosts installs the new package on the hosts of cache, which must keep accepting writes,
+// and then hide the backups of billing.
+func (s *provisionedCluster) upgradeHosts(t *testing.T) {
+	t.Helper()
+	hosts := slices.DeleteFunc(s.hosts(t), func(host string) bool { return !strings.HasPrefix(host, "cache-") })
+	do := s.redisClient(t)
+	defer s.startWrites(t, func(ctx context.Context, row int) error { return do(ctx, "sadd", "rows", row).Err() })()
+	began := time.Now()
+	s.run(t, "api", "cp /srv/ferryman_*.deb /shared/next.deb")
+	s.onEach(t, "dpkg -i /shared/next.deb", hosts...)
+	s.operate(t, quickRollouts+" agent.restartGeneration=1 --wait")
+	replacementWait.ForReport(t, "the format is the newest", s.status, harness.Holds(func(r model.Report) bool { return r.State.Format == state.Format }))
+	s.awaitWrite(t)
+	if downtime := s.downtimeSince(began); downtime >= model.DefaultLeaseTTL.Std() {
+		t.Errorf("the upgrade has stopped writes for %s", downtime)
+	}
+	s.checkRows(t, func(ctx context.Context) ([]string, error) { return do(ctx, "smembers", "rows").StringSlice() })
+	s.onEach(t, `timeout 60 sh -c 'until [ "$(ls /shared/backups/billing)" = owner.json ]; do sleep 0.2; done'`, hosts...)
 }
 
 const (
@@ -156,6 +182,21 @@ func (s *provisionedCluster) invite(t *testing.T, name, flags string) {
 		name, flags, as(name)))
 }
 
+// checkKeptOut has a colleague try commands of each kind on a cluster.
+func (s *provisionedCluster) checkKeptOut(t *testing.T, name, cluster string) {
+	t.Helper()
+	for _, command := range []string{"status", "nodes", "events", "review", "desired show", "desired set rollout.bake=3s --yes",
+		"backups list", "backups create", "restore --to latest --yes", "switchover --yes", "freeze", "pause", "logs --on " + cluster + "-n1",
+		"app create intruder", "rotate password", "operators", "operators invite " + name, "operators revoke root"} {
+		out, err := s.try("api", "sh", "-c", inSrv+as(name)+"ferryman "+command+" --cluster "+cluster+" 2>&1")
+		if err == nil || !refusedAccess.MatchString(out) {
+			t.Errorf("%s has run %s on %s (%v): %s", name, command, cluster, err, out)
+		}
+	}
+}
+
+var refusedAccess = regexp.MustCompile(`of cluster|revoked|rejected`)
+
 // checkTeamsApart has erin and vic of cache try billing, revokes frank on both clusters, and has
 // dave delete billing.
 func (s *provisionedCluster) checkTeamsApart(t *testing.T) {
@@ -169,6 +210,7 @@ func (s *provisionedCluster) checkTeamsApart(t *testing.T) {
 		s.mustFail(t, "api", as(name)+"ferryman status --cluster billing", "of cluster billing")
 		s.mustFail(t, "api", as(name)+"ferryman rotate admin-token", "administrator")
 	}
+	s.checkKeptOut(t, "erin", "billing")
 	s.mustFail(t, "api", as("erin")+deleteBilling, "no operator of cluster billing")
 	s.mustFail(t, "api", as("erin")+"ferryman clusters copy cache dev --to latest", "erin")
 	s.mustFail(t, "api", as("erin")+"ferryman desired set dns.members=billing-all."+dnsZone, "belongs to cluster billing")

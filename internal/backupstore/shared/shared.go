@@ -2,7 +2,7 @@
 //
 // All their databases run as one system user, and a superuser can run programs as that user. Root
 // therefore covers each such repository with a mount, for the whole host. The cluster's own
-// repositories are not touched, so a failure here cannot stop its backups.
+// repositories stay writable throughout, so a failure here cannot stop its backups.
 package shared
 
 import (
@@ -29,8 +29,6 @@ const (
 	Write Access = iota
 	Read
 	Hidden
-	// Unchanged leaves a covered repository as it is, and makes any other read-only.
-	Unchanged
 )
 
 // Policy returns the access to the repository with the given name and owning cluster.
@@ -49,13 +47,18 @@ func Protect(dir string, policy Policy) error {
 	if err != nil {
 		return err
 	}
-	covers := map[string]Access{}
+	covers, mounted := map[string]Access{}, map[string]bool{}
 	for _, m := range hostfs.ParseMounts(string(mountinfo)) {
-		if m.ReadOnly {
+		if mounted[m.Point] = true; m.ReadOnly {
 			covers[m.Point]++
 		}
 	}
 	var errs []error
+	for _, name := range pgBackRestFolders { // a mount point cannot be renamed, or replaced with a forgery
+		if folder := filepath.Join(dir, name); !mounted[folder] {
+			errs = append(errs, ignoreMissing(cover(folder, 0, clone)))
+		}
+	}
 	for _, parents := range [][]string{{""}, pgBackRestFolders} {
 		entries, err := os.ReadDir(filepath.Join(dir, parents[0]))
 		errs = append(errs, ignoreMissing(err))
@@ -111,25 +114,25 @@ func readOwner(folder string) (record []byte, cluster string) {
 }
 
 func setAccess(folder string, now, want Access, record []byte) (err error) {
-	if want == Unchanged {
-		want = max(now, Read)
-	}
 	for ; now > want && err == nil; now-- {
 		err = unix.Unmount(folder, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
 	}
 	if now == Write && want > now && err == nil {
-		err = cover(folder, func(target int) (int, error) {
-			return unix.OpenTree(target, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
-		})
+		err = cover(folder, unix.MOUNT_ATTR_RDONLY, clone)
 	}
 	if now < Hidden && want == Hidden && err == nil {
-		err = cover(folder, func(int) (int, error) { return newStandIn(record) })
+		err = cover(folder, unix.MOUNT_ATTR_RDONLY, func(int) (int, error) { return newStandIn(record) })
 	}
 	return err
 }
 
-// cover attaches a new mount to a folder, read-only.
-func cover(folder string, create func(target int) (mount int, err error)) error {
+func clone(folder int) (mount int, err error) {
+	return unix.OpenTree(folder, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH|unix.AT_RECURSIVE)
+}
+
+// cover attaches a new mount to a folder. A clone leaves its peer group, because the next mount on
+// it would otherwise appear twice.
+func cover(folder string, attributes uint64, create func(target int) (mount int, err error)) error {
 	target, err := open(folder, unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
 		return err
@@ -140,7 +143,7 @@ func cover(folder string, create func(target int) (mount int, err error)) error 
 		return err
 	}
 	defer unix.Close(mount)
-	if err := unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+	if err := unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: attributes, Propagation: unix.MS_PRIVATE}); err != nil {
 		return err
 	}
 	return unix.MoveMount(mount, "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)

@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestProtect(t *testing.T) {
@@ -12,6 +14,11 @@ func TestProtect(t *testing.T) {
 		t.Skip("needs root and namespaces of its own; run it with scripts/lab/test")
 	}
 	dir, outside := t.TempDir(), t.TempDir()
+	// systemd makes all mounts shared.
+	if err := errors.Join(unix.Mount("test", dir, "tmpfs", 0, ""), unix.Mount("", dir, "", unix.MS_SHARED, "")); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }() // TempDir fails otherwise
 	const other, own = `{"cluster":"orders-1"}`, `{"cluster":"own-1"}`
 	for name, content := range map[string]string{"ferryman/orders/owner.json": other, "backup/orders/data": "", "archive/orders/data": "",
 		"cache/owner.json": other, "cache/data": "", "ferryman/own/owner.json": own, "backup/own/data": "",
@@ -32,16 +39,20 @@ func TestProtect(t *testing.T) {
 		}
 		return Hidden
 	}
-	for _, step := range [][2]Access{{Unchanged, Read}, {Hidden, Hidden}, {Unchanged, Hidden}, {Hidden, Hidden}, {Read, Read},
-		{Write, Write}, {Hidden, Hidden}, {Write, Write}} {
-		err := Protect(dir, func(_, owner string) Access { return map[string]Access{"orders-1": step[0], "own-1": Write}[owner] })
+	for _, step := range []Access{Read, Hidden, Hidden, Hidden, Read, Write, Hidden, Write} {
+		err := Protect(dir, func(_, owner string) Access { return map[string]Access{"orders-1": step, "own-1": Write}[owner] })
 		if err != nil {
 			t.Error(err)
 		}
-		for folder, want := range map[string]Access{dir + "/backup/orders": step[1], dir + "/archive/orders": step[1], dir + "/cache": step[1],
+		for _, name := range pgBackRestFolders {
+			if os.Rename(dir+"/"+name, dir+"/moved") == nil {
+				t.Fatalf("the folder %s can be renamed", name)
+			}
+		}
+		for folder, want := range map[string]Access{dir + "/backup/orders": step, dir + "/archive/orders": step, dir + "/cache": step,
 			dir + "/backup/own": Write, outside: Write} {
 			if got := accessTo(folder); got != want {
-				t.Fatalf("after the policy %d, the access to %s is %d; want %d", step[0], folder, got, want)
+				t.Fatalf("after the policy %d, the access to %s is %d; want %d", step, folder, got, want)
 			}
 		}
 	}

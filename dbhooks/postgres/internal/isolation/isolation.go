@@ -47,15 +47,15 @@ const findTables = `select coalesce(json_object_agg(extname || '.' || relname, c
 
 // switches are the changes to extensions' tables. One without an outlet is always made.
 var switches = []struct {
-	table, change string
-	outlet        model.Outlet
-	done          string
+	table, key, change string
+	outlet             model.Outlet
+	done               string
 }{
-	{"pg_cron.job", "active = false where active", model.OutletSchedulers, "deactivated the jobs of pg_cron"},
-	{"timescaledb.bgw_job", "scheduled = false where scheduled", model.OutletSchedulers, "unscheduled the jobs of TimescaleDB"},
-	{"pgagent.pga_job", "jobenabled = false where jobenabled", model.OutletSchedulers, "disabled the jobs of pgAgent"},
-	{"pglogical.subscription", "sub_enabled = false where sub_enabled", "", "disabled the subscriptions of pglogical"},
-	{"pglogical.node_interface", "if_dsn = ''", model.OutletSubscriptions, "removed the connection strings of pglogical"},
+	{"pg_cron.job", "jobid", "active = false where active", model.OutletSchedulers, "deactivated the jobs of pg_cron"},
+	{"timescaledb.bgw_job", "id", "scheduled = false where scheduled", model.OutletSchedulers, "unscheduled the jobs of TimescaleDB"},
+	{"pgagent.pga_job", "jobid", "jobenabled = false where jobenabled", model.OutletSchedulers, "disabled the jobs of pgAgent"},
+	{"pglogical.subscription", "sub_name", "sub_enabled = false where sub_enabled", "", "disabled the subscriptions of pglogical"},
+	{"pglogical.node_interface", "if_name", "if_dsn = ''", model.OutletSubscriptions, "removed the connection strings of pglogical"},
 }
 
 // copyOf is one run of Apply.
@@ -131,14 +131,14 @@ func (c copyOf) isolateDatabase(ctx context.Context, name string) (entered bool,
 		return true, err
 	}
 	for _, s := range switches {
-		var changed bool
+		var changed string
 		if table := tables[s.table]; table == "" || c.keeps(s.outlet) {
 			continue
-		} else if err := client.Query(ctx, "with changed as (update "+table+" set "+s.change+" returning 1) "+
-			"select to_json(exists(select from changed))", &changed); err != nil {
+		} else if err := client.Query(ctx, "with changed as (update "+table+" set "+s.change+" returning "+s.key+" k) "+
+			"select to_json(coalesce(string_agg(k::text, ', ' order by k), '')) from changed", &changed); err != nil {
 			return true, err
-		} else if changed {
-			c.note("%s in database %s of the copy", s.done, name)
+		} else if changed != "" {
+			c.note("%s in database %s of the copy, where %s in (%s)", s.done, name, s.key, changed)
 		}
 	}
 	var servers []string

@@ -3,10 +3,12 @@ package servers
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path"
+	"reflect"
 	"slices"
 	"syscall"
 	"time"
@@ -19,6 +21,8 @@ import (
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/internal/backupstore/shared"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/hostfs"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -28,14 +32,28 @@ const (
 	askTimeout      = 5 * time.Second
 )
 
+// protectionFile has the protection, for the time after a boot.
+const protectionFile = "/var/lib/ferryman-install/backup-protection.json"
+
+// protection is what root has established about the cluster.
+type protection struct {
+	// Restored reports that the cluster has had its database, and so needs no other to copy.
+	Restored bool `json:"restored,omitempty"`
+	// Granted are the paths of the repositories with another owner that the api-server has named.
+	Granted []string `json:"granted,omitempty"`
+	// UID and GID are those of the database's user.
+	UID uint32 `json:"uid"`
+	GID uint32 `json:"gid"`
+}
+
 // backupProtector decides what a provisioned host may do in the directories that it shares with
-// other clusters. The database's user controls the agent, whose word therefore suffices only for
-// reading.
+// other clusters. The database's user controls the agent, whose word therefore grants nothing once
+// the database admits clients.
 type backupProtector struct {
-	cfg config.Config
-	// state is the agent's latest, and granted has the repositories that the api-server has named.
-	state   model.State
-	granted map[string]bool
+	protection
+	saved protection
+	cfg   config.Config
+	state model.State // the agent's latest
 }
 
 // protectBackupsCommand is what the unit ferryman-protect-backups runs, as root.
@@ -46,9 +64,10 @@ func protectBackupsCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			p, log, last := backupProtector{cfg: cfg, granted: map[string]bool{}}, newLogger(c.ErrOrStderr(), cfg.Log), ""
+			p, log, last := backupProtector{cfg: cfg}, newLogger(c.ErrOrStderr(), cfg.Log), ""
+			_ = hostfs.ReadJSON(protectionFile, &p.protection) // the agent and the api-server say it again
 			for ctx := c.Context(); ctx.Err() == nil; wait.Sleep(ctx, protectInterval) {
-				err := p.protect(ctx) // first, because the agent may not answer
+				err := errors.Join(p.protect(ctx), p.save()) // first, because the agent may not answer
 				if err != nil && err.Error() != last {
 					log.Error("cannot protect other clusters' backups; retrying", "error", err)
 				}
@@ -59,6 +78,18 @@ func protectBackupsCommand() *cobra.Command {
 		}}
 }
 
+func (p *backupProtector) save() error {
+	if reflect.DeepEqual(p.protection, p.saved) {
+		return nil
+	}
+	raw, _ := json.Marshal(p.protection) // plain data
+	err := atomicfile.Write(protectionFile, raw, 0o600)
+	if err == nil {
+		p.saved, p.saved.Granted = p.protection, slices.Clone(p.Granted)
+	}
+	return err
+}
+
 // askAgent keeps the earlier state if the agent has none.
 func (p *backupProtector) askAgent(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -66,7 +97,8 @@ func (p *backupProtector) askAgent(ctx context.Context) {
 	if client, err := rpc.DialControl(p.cfg.ControlSocket); err == nil {
 		defer client.Close()
 		if local, err := client.Local(ctx); err == nil && local.State.Accepted != nil {
-			p.state = local.State
+			s := local.State
+			p.state, p.Restored = s, p.Restored || s.Initialised && !s.Blank && !s.Restore.Open()
 		}
 	}
 }
@@ -100,18 +132,17 @@ func (p *backupProtector) copied() []model.Repository {
 	return nil
 }
 
-func (p *backupProtector) access(dir, name, owner string, isGranted func() bool) shared.Access {
-	switch s := p.state; {
-	case model.ClusterName(owner) == p.cluster():
+// isNamed reports whether, according to the agent, the cluster uses a repository as its own.
+func (p *backupProtector) isNamed(dir, name string) bool {
+	return p.state.Accepted != nil && isAmong(repositoriesOf(p.state.Accepted.Document, p.cluster()), dir, name)
+}
+
+func (p *backupProtector) access(dir, name, owner string) shared.Access {
+	switch unknown := p.state.Accepted == nil; {
+	case model.ClusterName(owner) == p.cluster(), slices.Contains(p.Granted, path.Join(dir, name)) && (unknown || p.isNamed(dir, name)):
 		return shared.Write
-	case s.Accepted == nil:
-		return shared.Unchanged
-	case isAmong(repositoriesOf(s.Accepted.Document, p.cluster()), dir, name):
-		if isGranted() {
-			return shared.Write
-		}
-		return shared.Read
-	case isAmong(p.copied(), dir, name) && (!s.Initialised || s.Blank || s.Restore.Open() && s.Restore.Bootstrap):
+	case p.Restored:
+	case unknown, p.isNamed(dir, name), isAmong(p.copied(), dir, name):
 		return shared.Read
 	}
 	return shared.Hidden
@@ -138,35 +169,33 @@ func (p *backupProtector) protect(ctx context.Context) (err error) {
 			dirs = append(dirs, r.Path)
 		}
 	}
+	for _, db := range p.cfg.All() {
+		if info, err := os.Stat(db.DataDir); err == nil && p.UID == 0 {
+			p.UID, p.GID = info.Sys().(*syscall.Stat_t).Uid, info.Sys().(*syscall.Stat_t).Gid
+		}
+	}
 	for _, dir := range dirs {
-		var asked []string
-		err = errors.Join(err, asDatabaseUser(p.cfg, func() error {
+		var wanted []string
+		err = errors.Join(err, p.asDatabaseUser(func() error {
 			return shared.Protect(dir, func(name, owner string) shared.Access {
-				return p.access(dir, name, owner, func() bool {
-					asked = append(asked, name)
-					return p.granted[path.Join(dir, name)]
-				})
+				access := p.access(dir, name, owner)
+				if access != shared.Write && p.isNamed(dir, name) {
+					wanted = append(wanted, name)
+				}
+				return access
 			})
 		}))
-		for _, name := range asked { // as root, for the token
-			key := path.Join(dir, name)
-			p.granted[key] = p.granted[key] || isAmong(p.served(ctx), dir, name)
+		for _, name := range wanted { // as root, for the token
+			if isAmong(p.served(ctx), dir, name) {
+				p.Granted = append(p.Granted, path.Join(dir, name))
+			}
 		}
 	}
 	return err
 }
 
 // asDatabaseUser lets f open files as that user, because a network file system may refuse root.
-func asDatabaseUser(cfg config.Config, f func() error) error {
-	services := cfg.All()
-	if len(services) == 0 {
-		return nil
-	}
-	info, err := os.Stat(services[0].DataDir)
-	if err != nil {
-		return err
-	}
-	owner := info.Sys().(*syscall.Stat_t)
+func (p *backupProtector) asDatabaseUser(f func() error) error {
 	become := func(uid, gid uint32) error { // unlike the effective IDs, these keep CAP_SYS_ADMIN
 		_, _, errno := syscall.AllThreadsSyscall(syscall.SYS_SETFSGID, uintptr(gid), 0, 0)
 		if errno == 0 {
@@ -177,7 +206,7 @@ func asDatabaseUser(cfg config.Config, f func() error) error {
 		}
 		return nil
 	}
-	if err := become(owner.Uid, owner.Gid); err != nil {
+	if err := become(p.UID, p.GID); err != nil {
 		return err
 	}
 	return errors.Join(f(), become(0, 0))
