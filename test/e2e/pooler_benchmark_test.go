@@ -23,21 +23,20 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestPoolerBenchmark compares the pooler with a PgBouncer that is configured by hand, and with
-// Patroni behind PgBouncer and HAProxy. It fails only if rows are lost.
-func TestPoolerBenchmark(t *testing.T) {
-	c := newDriverCluster(t, true)
-	url := c.create("--pooled --driver pgx")
+// TestPoolerBenchmark compares the pooler with Patroni behind PgBouncer and HAProxy. It fails only
+// if rows are lost.
+func TestPoolerBenchmark(t *testing.T) { measurePooler(t, driverCluster.compareStalls) }
+
+// TestPoolerThroughput compares the pooler with PgBouncers that are configured by hand.
+func TestPoolerThroughput(t *testing.T) { measurePooler(t, driverCluster.compareThroughput) }
+
+func measurePooler(t *testing.T, compare func(driverCluster, *testing.T, string, measurements)) {
+	c, f := newDriverCluster(t, true), measurements{}
+	url := c.create("--pooled --driver pgx-direct")
 	createDriversTable(t, url)
-	for _, part := range []struct {
-		name    string
-		compare func(*testing.T, string, measurements)
-	}{{"throughput", c.compareThroughput}, {"stalls", c.compareStalls}} {
-		f := measurements{}
-		t.Run(part.name, func(t *testing.T) { part.compare(t, url, f) })
-		for _, name := range slices.Sorted(maps.Keys(f)) {
-			t.Logf("%s: %.2f (%.2f–%.2f)", name, harness.Median(f[name]), slices.Min(f[name]), slices.Max(f[name]))
-		}
+	compare(c, t, url, f)
+	for _, name := range slices.Sorted(maps.Keys(f)) {
+		t.Logf("%s: %.2f (%.2f–%.2f)", name, harness.Median(f[name]), slices.Min(f[name]), slices.Max(f[name]))
 	}
 }
 
@@ -48,10 +47,10 @@ func (f measurements) addLoad() {
 }
 
 // startPgBouncer runs PgBouncer in transaction mode on a host, in front of that host's server.
-func startPgBouncer(t *testing.T, l lan, host, port, settings string) {
+func startPgBouncer(t *testing.T, l lan, host, port, firstQuery, settings string) {
 	file := filepath.Join(t.TempDir(), "pgbouncer.ini")
 	text := fmt.Sprintf(`[databases]
-* = host=%[1]s port=7001
+* = host=%[1]s port=7001 %[4]s
 [pgbouncer]
 listen_addr = %[1]s
 listen_port = %[2]s
@@ -61,7 +60,7 @@ auth_type = scram-sha-256
 log_connections = 0
 log_disconnections = 0
 %[3]s
-`, l.address(host), port, settings)
+`, l.address(host), port, settings, firstQuery)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -96,22 +95,29 @@ var (
 	// sharedSettings matches the lines for TLS, the reset, the lookup of roles and the size of the
 	// pools.
 	sharedSettings = regexp.MustCompile(`(?m)^(\w+_tls_\w+|server_reset_query\w*|auth_file|auth_query|default_pool_size) = .*$`)
+	connectQuery   = regexp.MustCompile(`connect_query='.*?'`)
 	pgbenchRate    = regexp.MustCompile(`tps = ([\d.]+)`)
 )
 
-// compareThroughput runs pgbench through two PgBouncers on the primary's host. The load only reads,
-// which gives the pooler its largest share of the work. In the rounds of the second, all three
-// `ferryman pooler` processes are suspended, so that their cost counts against the first.
+// compareThroughput runs pgbench through several PgBouncers on the primary's host. The load only
+// reads, which gives the pooler its largest share of the work. In the rounds of the others, all three
+// `ferryman pooler` processes are suspended, so that their cost counts against the managed one.
 func (c driverCluster) compareThroughput(t *testing.T, url string, f measurements) {
 	host := harness.PrimaryHost(c.awaitFailoverReady(t))
-	managed, byHand := withAddress(url, c.lan.address(host)+":6432"), withAddress(url, c.lan.address(host)+":6433")
+	managed := withAddress(url, c.lan.address(host)+":6432")
 	if err := run("pgbench", "-iq", managed); err != nil {
 		t.Fatal(err)
 	}
-	shared := sharedSettings.FindAllString(harness.ReadFile(t, filepath.Join(c.poolerDir(host), pgbouncer.ConfigName)), -1)
-	shared = append(shared, "auth_user = "+pgbouncer.LookupRole, "auth_dbname = "+pgbouncer.LookupRole)
-	startPgBouncer(t, c.lan, host, "6433", strings.Join(shared, "\n"))
-	createDriversTable(t, byHand) // waits for PgBouncer
+	config := harness.ReadFile(t, filepath.Join(c.poolerDir(host), pgbouncer.ConfigName))
+	shared := append(sharedSettings.FindAllString(config, -1), "auth_user = "+pgbouncer.LookupRole, "auth_dbname = "+pgbouncer.LookupRole)
+	urls := map[string]string{"managed": managed}
+	for name, override := range map[string]string{"the same reset": "", "DISCARD ALL": "server_reset_query = DISCARD ALL",
+		"no reset": "server_reset_query_always = 0"} {
+		port := fmt.Sprint(6432 + len(urls))
+		startPgBouncer(t, c.lan, host, port, connectQuery.FindString(config), strings.Join(append(shared, override), "\n"))
+		urls[name] = withAddress(url, c.lan.address(host)+":"+port)
+		createDriversTable(t, urls[name]) // waits for PgBouncer
+	}
 	var poolers []int
 	for _, host := range driverHosts {
 		poolers = append(poolers, c.poolerProcess(t, host))
@@ -124,7 +130,7 @@ func (c driverCluster) compareThroughput(t *testing.T, url string, f measurement
 		}
 	}
 	rate := func(url string) float64 {
-		if url == byHand {
+		if url != managed {
 			signal(syscall.SIGSTOP)
 			defer signal(syscall.SIGCONT)
 		}
@@ -136,23 +142,31 @@ func (c driverCluster) compareThroughput(t *testing.T, url string, f measurement
 		tps, _ := strconv.ParseFloat(string(found[1]), 64) // it has matched
 		return tps
 	}
-	order := []string{managed, byHand}
-	rate(managed) // opens the server connections
-	rate(byHand)
-	var sum, squares float64 // of the logarithms of the ratios
-	pairs := harness.Rounds(4, 60)
-	for range pairs {
-		tps := map[string]float64{order[0]: rate(order[0]), order[1]: rate(order[1])}
-		slices.Reverse(order)
-		f["throughput: managed, 1/s"] = append(f["throughput: managed, 1/s"], tps[managed])
-		f["throughput: by hand, 1/s"] = append(f["throughput: by hand, 1/s"], tps[byHand])
-		f.addLoad()
-		d := math.Log(tps[managed] / tps[byHand])
-		sum, squares = sum+d, squares+d*d
+	order, logRatios := slices.Sorted(maps.Keys(urls)), map[string][]float64{}
+	for _, name := range order {
+		rate(urls[name]) // opens the server connections
 	}
-	n := float64(pairs)
-	mean, margin := sum/n, 2*math.Sqrt((squares-sum*sum/n)/(n-1)/n)
-	t.Logf("managed / by hand: %.3f (%.3f–%.3f with 95%% confidence)", math.Exp(mean), math.Exp(mean-margin), math.Exp(mean+margin))
+	for range harness.Rounds(4, 40) {
+		tps := map[string]float64{}
+		for _, name := range order {
+			tps[name] = rate(urls[name])
+			f[name+", 1/s"] = append(f[name+", 1/s"], tps[name])
+		}
+		for name := range urls {
+			logRatios[name] = append(logRatios[name], math.Log(tps["managed"]/tps[name]))
+		}
+		order = append(order[1:], order[0])
+		f.addLoad()
+	}
+	for name, all := range logRatios {
+		var sum, squares float64
+		for _, d := range all {
+			sum, squares = sum+d, squares+d*d
+		}
+		n := float64(len(all))
+		mean, margin := sum/n, 2*math.Sqrt((squares-sum*sum/n)/(n-1)/n)
+		t.Logf("managed / %s: %.3f (%.3f–%.3f with 95%% confidence)", name, math.Exp(mean), math.Exp(mean-margin), math.Exp(mean+margin))
+	}
 }
 
 // commonHAProxy has the checks of autobase, a widely used playbook for Patroni.
@@ -178,8 +192,8 @@ func startPatroniStacks(t *testing.T, p patroniCluster) map[string][]string {
 	}
 	common := commonHAProxy
 	for _, host := range driverHosts {
-		startPgBouncer(t, p.lan, host, "6432", "auth_file = "+users)
-		startPgBouncer(t, p.lan, host, "6433", "auth_file = "+users+"\nserver_login_retry = 0.1")
+		startPgBouncer(t, p.lan, host, "6432", "", "auth_file = "+users)
+		startPgBouncer(t, p.lan, host, "6433", "", "auth_file = "+users+"\nserver_login_retry = 0.1")
 		common += fmt.Sprintf("    server %s %s:6432\n", host, p.address(host))
 	}
 	p.settle(t)
