@@ -113,6 +113,9 @@ func readDocument(c *cobra.Command, name string) ([]byte, error) {
 	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // the extra byte detects oversized input
 	if err != nil {
 		return nil, cli.InvalidInput(fmt.Errorf("cannot read the desired state: %w", err))
+	} else if len(raw) > source.MaxEnvelope {
+		return nil, cli.InvalidInput(fmt.Errorf("the desired state is more than %d bytes long; the limit is %d, or %[1]d with signatures",
+			source.MaxEnvelope, source.MaxDocument))
 	}
 	return raw, nil
 }

@@ -47,6 +47,7 @@ type desiredEditor struct {
 
 func desiredEditCommand() *cobra.Command {
 	var e desiredEditor
+	var wait bool
 	c := &cobra.Command{
 		Use:   "edit",
 		Short: "Edit the desired state, review the changes and publish them",
@@ -56,9 +57,20 @@ source.file on this host or, from outside, the api-server's file. Comments are k
 
 If the desired state is signed or kept in git, pass --out and publish that file.`,
 		Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error { return e.open(c, e.run) },
+		RunE: func(c *cobra.Command, _ []string) error {
+			if wait && (e.dry || e.out != "") {
+				return cli.Usage("--wait cannot be combined with --dry-run or --out")
+			}
+			return e.open(c, func() error {
+				if err := e.run(); err != nil || !wait || e.published == 0 {
+					return err
+				}
+				return e.awaitEffect()
+			})
+		},
 	}
 	e.addFlags(c)
+	c.Flags().BoolVar(&wait, "wait", false, "follow the rollout, and wait until the changes are in effect")
 	return c
 }
 

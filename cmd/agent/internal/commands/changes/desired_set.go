@@ -60,12 +60,7 @@ ferryman desired set --unset nodeSettings.n3`,
 				if err := e.assign(changes); err != nil || !wait {
 					return err
 				}
-				if stopped, err := e.followShutdown(); err != nil {
-					return err
-				} else if stopped {
-					return e.checkNothingAwaitsStart()
-				}
-				return e.followRollout()
+				return e.awaitEffect()
 			})
 		}}
 	e.addFlags(c)
@@ -74,6 +69,16 @@ ferryman desired set --unset nodeSettings.n3`,
 	c.Flags().BoolVar(&e.dry, "dry-run", false, "show the changes and their effects without making them")
 	c.Flags().BoolVar(&wait, "wait", false, "follow the rollout, and wait until the keys are in effect")
 	return c
+}
+
+// awaitEffect implements --wait.
+func (e *desiredEditor) awaitEffect() error {
+	if stopped, err := e.followShutdown(); err != nil {
+		return err
+	} else if stopped {
+		return e.checkNothingAwaitsStart()
+	}
+	return e.followRollout()
 }
 
 // assign reviews and publishes the desired state with the given changes.

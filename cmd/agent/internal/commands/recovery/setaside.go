@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 	"time"
 
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/cli"
 	"ferryman/model"
+	"ferryman/render"
 
 	"github.com/spf13/cobra"
 )
@@ -45,6 +47,7 @@ func setAsideCommand() *cobra.Command {
 func setAsideRemoveCommand() *cobra.Command {
 	var k cli.Console
 	var older time.Duration
+	var costs cli.Costs
 	c := &cobra.Command{Use: "remove [PATH...]", Short: "Permanently delete preserved data directories",
 		Long: `Permanently delete preserved data directories on this host, selected by path or by
 age. "ferryman set-aside" lists them.`,
@@ -57,32 +60,38 @@ age. "ferryman set-aside" lists them.`,
 			if err := k.RequireNode(c); err != nil {
 				return err
 			}
-			return k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if byAge {
-					all, err := listPreserved(client.Local(ctx))
-					if err != nil {
-						return err
-					}
-					for _, a := range all {
-						if time.Since(a.Since) > older {
-							paths = append(paths, a.Path)
-						}
+			if byAge {
+				all, err := listPreserved(k.Local(c))
+				if err != nil {
+					return err
+				}
+				for _, a := range all {
+					if time.Since(a.Since) > older {
+						paths = append(paths, a.Path)
 					}
 				}
+			}
+			if len(paths) == 0 {
+				cli.Say(c, "no preserved data directory on this host is older than %s", older)
+				return nil
+			}
+			if err := costs.ConfirmCosts(c, nil, cli.Prompt{Always: true, Question: "These directories may have the only copy of some writes:\n  " +
+				render.Printable(strings.Join(paths, "\n  ")) + "\nDelete them?"}); err != nil {
+				return err
+			}
+			return k.Call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if err := client.Discard(ctx, rpc.DiscardRequest{Paths: paths}); err != nil {
 					return err
 				}
 				for _, path := range paths {
 					cli.Say(c, "removed %s", path)
 				}
-				if len(paths) == 0 {
-					cli.Say(c, "no preserved data directory on this host is older than %s", older)
-				}
 				return nil
 			})
 		}}
 	k.AddFlags(c)
 	c.Flags().DurationVar(&older, "older-than", 0, "delete the preserved data directories that are older than this")
+	c.Flags().BoolVarP(&costs.Yes, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
 
