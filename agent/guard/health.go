@@ -125,8 +125,8 @@ func failureCode(r *http.Request) int {
 	return http.StatusServiceUnavailable
 }
 
-// poolerFailureCode is like failureCode, but keeps returning 404. A stopping pooler lets transactions
-// finish, so HAProxy must end only the sessions of a host that does not answer.
+// poolerFailureCode is like failureCode, but keeps returning 404. A stopping pooler lets
+// transactions finish, so HAProxy must end only the sessions of a host that does not answer.
 func poolerFailureCode(r *http.Request) int {
 	if strings.HasPrefix(r.Header.Get("X-Haproxy-Server-State"), "NOLB") {
 		return http.StatusNotFound

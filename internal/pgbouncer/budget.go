@@ -19,9 +19,9 @@ const demandMemory = 5 * time.Second
 // usage is the number of server connections that a pooler has, and that it could keep busy.
 type usage struct{ has, wants int }
 
-// level returns the highest limit with which all claims together fit in total. A claim keeps what it
-// has, whatever the limit. If they fit without one, the largest also gets its part of the rest. The
-// result is at least 1.
+// level returns the highest limit with which all claims together fit in total. A claim keeps what
+// it has, whatever the limit. If they fit without one, the largest also gets its part of the rest.
+// The result is at least 1.
 func level(total int, claims []usage) int {
 	needed := func(limit int) (sum int) {
 		for _, c := range claims {

@@ -100,7 +100,7 @@ var (
 )
 
 // compareThroughput runs pgbench through several PgBouncers on the primary's host. The load only
-// reads, which gives the pooler its largest share of the work. In the rounds of the others, all three
+// reads, which gives the pooler its largest share of the work. In the rounds of the others, all
 // `ferryman pooler` processes are suspended, so that their cost counts against the managed one.
 func (c driverCluster) compareThroughput(t *testing.T, url string, f measurements) {
 	host := harness.PrimaryHost(c.awaitFailoverReady(t))

@@ -39,8 +39,8 @@ const forgetStatistics = `with gone as (delete from pg_statistic where starelid 
 		('pg_user_mapping'::regclass, 'pg_foreign_server'::regclass, 'pg_subscription'::regclass) returning 1)
 	select to_json(exists(select from gone))`
 
-// findTables returns the extensions' tables, by the extension's name and theirs. A user's table with
-// the same name could run code as the superuser.
+// findTables returns the extensions' tables, by the extension's name and theirs. A user's table
+// with the same name could run code as the superuser.
 const findTables = `select coalesce(json_object_agg(extname || '.' || relname, c.oid::regclass::text), '{}')
 	from pg_extension e join pg_depend on refclassid = 'pg_extension'::regclass and refobjid = e.oid and deptype = 'e'
 	join pg_class c on classid = 'pg_class'::regclass and c.oid = objid and relkind = 'r'`

@@ -226,7 +226,7 @@ func (j *job) reset(ctx context.Context) error {
 }
 
 // isKeptElsewhere reports whether the stopped data are those of a replica, and another node
-// preserves all of their WAL. A former primary that has not been rewound can have writes of its own.
+// preserves all of their WAL. A former primary that has not been rewound can have its own writes.
 func (j *job) isKeptElsewhere() bool {
 	own, err := j.data.Inspect(j.path)
 	kept := j.Args.Major.Kept

@@ -71,8 +71,8 @@ const (
 	connectTimeout = "&connect_timeout=2"
 	// detectLoss makes libpq give up on an unreachable host, without limiting a query's duration.
 	detectLoss = "&keepalives_idle=2&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=5000"
-	// randomHost is an error before libpq 16. Python's drivers usually bring a recent one, while psql
-	// has the system's.
+	// randomHost is an error before libpq 16. Python's drivers usually bring a recent one, while
+	// psql has the system's.
 	randomHost = "load_balance_hosts=random"
 )
 
