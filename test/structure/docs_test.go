@@ -105,3 +105,17 @@ func TestGuidesStayShort(t *testing.T) {
 			words, err, limit)
 	}
 }
+
+// An operator reads a release's entry whole before an upgrade.
+func TestChangelogEntriesAreShort(t *testing.T) {
+	t.Parallel()
+	raw, err := os.ReadFile("CHANGELOG.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for release := range strings.SplitSeq(string(raw), "\n## ") {
+		if words := strings.Fields(release); len(words) >= 700 {
+			t.Errorf("%s has %d words; keep it under 700, with every upgrade step", words[0], len(words))
+		}
+	}
+}
