@@ -282,7 +282,7 @@ func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 	}
 	s = s.Judge(now, staleAfter, append(problems, *c.notes.Load()...)...)
 	// Anyone can send a wrong token, so mention rejected requests only if reports are missing.
-	if s.Health == fleet.HealthStale && c.beingRejected(now) {
+	if s.IsStale() && c.beingRejected(now) {
 		s.Problems = slices.Insert(s.Problems, 0, fleet.Problem{Health: fleet.HealthStale, Code: "wrong-token",
 			Text: "the api-server is rejecting requests for this cluster; source.token_file on its nodes " +
 				"must have the same token as " + c.tokenFile})

@@ -60,11 +60,11 @@ func (c *cluster) withoutLeader(last *received, now time.Time) (problems []fleet
 			Text:    fmt.Sprintf("%s has had no Raft leader for %s; %s", node, l.heard.Sub(l.since).Round(time.Second), l.databases)})
 	}
 	if !lost.IsZero() {
-		advice := "start or reconnect the other hosts; if most are lost permanently, run `ferryman recover`"
+		advice := "the agents have lost their quorum; start or reconnect the other hosts; if most are lost permanently, run `ferryman recover`"
 		if b := last.summary.Backup; b != nil && !b.Last.IsZero() {
 			advice += ", which keeps the writes that the backups lack"
 		}
-		problems = append(problems, fleet.Problem{Health: fleet.HealthWarning, Code: "no-quorum", Text: advice})
+		problems = append(problems, fleet.Problem{Health: fleet.HealthCritical, Code: "no-quorum", Text: advice})
 	}
 	return problems, lost
 }

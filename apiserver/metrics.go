@@ -66,7 +66,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 				"label (critical, stale, warning, busy or ok), otherwise 0.",
 				truth(s.Health == health), "cluster", s.Name, "health", string(health))
 		}
-		stale := s.Health == fleet.HealthStale
+		stale := s.IsStale()
 		p.all("fleet_cluster_stale", "Whether the cluster has not sent a status report recently.", truth(stale), "cluster", s.Name)
 		p.all("fleet_desired_state_valid", "Whether the cluster's desired state file is valid and being served.",
 			truth(s.Desired.Error == ""), "cluster", s.Name)

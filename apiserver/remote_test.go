@@ -98,6 +98,9 @@ func TestLeaderlessAgentsEndTheLastReport(t *testing.T) {
 				t.Errorf("%s: %q does not name the cluster", tt.name, p.Command)
 			}
 		}
+		if lost := tt.writes == model.WritesUnknown; (got.Health == fleet.HealthCritical) != lost || got.IsStale() != lost {
+			t.Errorf("%s: the health is %s, and stale is %t", tt.name, got.Health, got.IsStale())
+		}
 		if got.Writes.Status != tt.writes || strings.Join(codes, " ") != tt.codes {
 			t.Errorf("%s: writes are %s with %q, want %s with %q", tt.name, got.Writes.Status, codes, tt.writes, tt.codes)
 		}

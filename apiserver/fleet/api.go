@@ -80,8 +80,8 @@ const (
 // Healths lists the verdicts in order of rank.
 var Healths = [...]Health{HealthCritical, HealthStale, HealthWarning, HealthBusy, HealthOK}
 
-// Summary is one row of the fleet. While Health is HealthStale, Writes is unknown and the other
-// fields describe the last report.
+// Summary is one row of the fleet. While it is stale, Writes is unknown and the other fields
+// describe the last report.
 type Summary struct {
 	// Name identifies the cluster in URLs.
 	Name   string `json:"name"`

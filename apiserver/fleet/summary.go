@@ -84,6 +84,9 @@ func Summarize(r model.Report) Summary {
 	return s
 }
 
+// IsStale reports whether the cluster has no current report. Its health can be critical even so.
+func (s Summary) IsStale() bool { return s.Writes.Code == CodeStale || s.Writes.Code == CodeNoReport }
+
 // Judge returns s with its health at time now. Name, Reported and Desired must be set; extra are
 // the api-server's own problems with the cluster.
 func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem) Summary {

@@ -73,6 +73,7 @@ func TestIncidents(t *testing.T) {
 		b.assertNothingHealthy()
 		b.resize(360, 800)
 		b.awaitTrue(`$(".top").scrollWidth <= 360 && $("#sign-out").getBoundingClientRect().right <= 348`)
+		b.awaitTrue(`$("#writes").getBoundingClientRect().bottom <= $("#problems").getBoundingClientRect().top`)
 		b.screenshot(name+"-disconnected-phone", 0)
 		b.resize(1440, 900)
 
@@ -88,13 +89,13 @@ func TestIncidents(t *testing.T) {
 		outage := func(began, length time.Duration) model.Outage {
 			return model.Outage{From: one.ago(began), To: one.ago(began - length), Status: model.WritesUnavailable}
 		}
-		one.State.Outages = []model.Outage{outage(20*time.Minute, 30*time.Second), outage(time.Minute, 250*time.Millisecond)}
+		one.State.Outages = []model.Outage{outage(20*time.Minute, 103*time.Second), outage(time.Minute, 250*time.Millisecond)}
 		if name != "ndb" {
 			one.event(62*time.Second, "switchover", model.EventSwitchoverStarted, writer, "started")
 			one.event(59*time.Second, "switchover", model.EventSwitchoverCompleted, writer, "completed")
 		}
 		show(one, "ok")
-		b.await("#downtime", "30.3s in 2 outages")
+		b.await("#downtime", "1m43s in 2 outages")
 		if name != "ndb" {
 			b.await("#timeline", "took 3.0s, write downtime 250ms")
 		}
@@ -105,6 +106,15 @@ func TestIncidents(t *testing.T) {
 		local := render.LocalView{Status: one.View.Nodes[writer].Status, State: one.State}
 		s.post(name, remote.PathLeaderless, remote.Leaderless{Cluster: one.State.Cluster, Node: string(writer), Databases: local.Brief()})
 		b.await("#problems", string(writer)+" has had no Raft leader", "(fenced)", "ferryman recover")
+		b.await(`.cluster[data-health="critical"] .outdated #writes`, "Unknown")
 		assertLacks(t, strings.Join(b.texts("#problems"), ""), "backups")
 	}
+
+	t.Log("a problem in the list opens its cluster, and signing out needs the server")
+	b.click(".brand")
+	b.click(`tr[data-cluster="redis"] th p`)
+	b.await(`.cluster[data-cluster="redis"]`)
+	s.stop()
+	b.click("#sign-out")
+	b.await(".banner", "You are still signed in")
 }

@@ -119,6 +119,7 @@ func TestRealClusterIncidents(t *testing.T) {
 	began := time.Now()
 	c.kill(replicas[0])
 	b.await("#problems", primary+" has had no Raft leader", "it accepts no writes", "primary (fenced)")
+	b.await(`.cluster[data-health="critical"]`)
 	assertLacks(t, b.texts("#problems")[0], "backups")
 	b.screenshot("live-no-quorum", 0)
 	down := time.Since(began)

@@ -24,6 +24,10 @@ func TestForecast(t *testing.T) {
 		{"fast growth", time.Minute, 9 * time.Minute, steady(10 * time.Minute)},
 		{"a minute says nothing about tomorrow", time.Minute, 0, steady(day)},
 		{"no growth", day, 0, func(time.Duration) float64 { return gib }},
+		{"a long load has ended", 5*time.Hour + 20*time.Minute, 0, func(at time.Duration) float64 { return steady(day)(min(at, 5*time.Hour)) }},
+		{"a short load is in the middle of a window", 10 * time.Minute, 0, func(at time.Duration) float64 {
+			return steady(20 * time.Minute)(min(max(at, 4*time.Minute), 6*time.Minute))
+		}},
 		{"one large file", time.Hour, 0, func(at time.Duration) float64 { return float64(100-90*min(1, at/(59*time.Minute))) * gib }},
 	} {
 		var h diskHistory

@@ -13,6 +13,9 @@ var forecastWindows = []time.Duration{6 * time.Hour, time.Hour, 10 * time.Minute
 
 const forecastReach = 28
 
+// forecastRecent is the divisor of a window that gives the period in which growth must continue.
+const forecastRecent = 24
+
 // diskHistory holds the measurements of one disk within the longest window, oldest first.
 type diskHistory []diskSample
 
@@ -31,7 +34,7 @@ func (h diskHistory) since(t time.Time) diskHistory {
 }
 
 // forecast returns the time until the disk is full, or 0 if that is not in sight. The slower half
-// of a window gives its rate, so that one large file is no trend.
+// of a window gives its rate, so that one large file is no trend. Nor is growth that has ended.
 func (h diskHistory) forecast() (soonest time.Duration) {
 	last := h[len(h)-1]
 	rate := func(a, b diskSample) float64 { return float64(a.free-b.free) / b.at.Sub(a.at).Seconds() }
@@ -43,6 +46,9 @@ func (h diskHistory) forecast() (soonest time.Duration) {
 			continue
 		}
 		perSecond := min(rate(first, middle), rate(middle, last))
+		if recent := h.since(last.at.Add(-max(span/forecastRecent, time.Minute/2)))[0]; rate(recent, last) < perSecond/4 {
+			continue
+		}
 		if seconds := float64(last.free) / perSecond; perSecond > 0 && seconds <= forecastReach*span.Seconds() {
 			if left := time.Duration(max(1, seconds)) * time.Second; soonest == 0 || left < soonest {
 				soonest = left

@@ -25,6 +25,7 @@ const state = {
   page: undefined,
   /** Why the page could not be loaded or refreshed. */
   pageError: "",
+  signOutError: "",
   /** @type {History | undefined} */
   history: undefined,
   historyFailed: false,
@@ -45,7 +46,7 @@ const stream = new api.Stream({
     if (!session.signedIn) {
       state.fleet = state.page = state.history = undefined;
       state.connection = "connecting";
-      state.pageError = "";
+      state.pageError = state.signOutError = "";
     }
     redraw();
   },
@@ -145,7 +146,10 @@ function topBar() {
     dataset.theme = storedTheme(THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length]);
     redraw();
   };
-  const signOut = () => api.signOut().catch(() => {}).then(() => stream.open());
+  const signOut = () => api.signOut().catch((/** @type {Error} */ error) => {
+    state.signOutError = error.message;
+    redraw();
+  }).then(() => stream.open());
   const { session, connection } = state;
   const label = { connecting: "Connecting", live: "Live", lost: "Disconnected" }[connection];
   return h("header", { class: "top" },
@@ -200,6 +204,9 @@ function connectionBanner() {
     banner("bad", h("strong", null, "This page cannot be refreshed: "), state.pageError);
 }
 
+const signOutBanner = () => state.signOutError &&
+  banner("bad", h("strong", null, "You are still signed in: "), `${state.signOutError}. Try again.`);
+
 function title() {
   const summary = openSummary();
   if (state.connection === "lost") return "Disconnected · Ferryman";
@@ -218,7 +225,7 @@ function redraw() {
 function draw() {
   drawing = 0;
   const focused = document.activeElement;
-  render([topBar(), h("main", { id: "main", tabIndex: -1 }, connectionBanner(), view())], root);
+  render([topBar(), h("main", { id: "main", tabIndex: -1 }, connectionBanner(), signOutBanner(), view())], root);
   document.title = title();
   // An element loses the focus when its row moves to another place in the table.
   if (focused instanceof HTMLElement && focused.isConnected && focused !== document.activeElement) {

@@ -7,7 +7,7 @@ import { plotsCard } from "./plots.js";
 import { majorCard, rolloutCard } from "./rollout.js";
 import { Timelines } from "./timeline.js";
 import { TopologyCard } from "./topology.js";
-import { HEALTH, card, cell, engineName, healthPill, icon, prose, segments, writesCell } from "./ui.js";
+import { HEALTH, card, cell, engineName, healthPill, icon, isStale, prose, segments, writesCell } from "./ui.js";
 
 /** @import { ComponentChildren } from "../lib/preact.js" */
 /** @import { Cell, ClusterPage, EventRow, History, Overview, Problem, Summary, Table } from "./types.js" */
@@ -19,7 +19,7 @@ import { HEALTH, card, cell, engineName, healthPill, icon, prose, segments, writ
  */
 export function clusterView(props) {
   const { summary: s, page, now } = props;
-  const stale = s.health === "stale";
+  const stale = isStale(s);
   const overview = page?.overview;
   const asOf = stale && s.reported && `as reported ${ago(s.reported, now)}`;
   return h("div", { key: s.name, class: "cluster", "data-cluster": s.name, "data-health": s.health },
@@ -29,8 +29,8 @@ export function clusterView(props) {
       h("p", { class: "reported", title: s.reported && timestamp(s.reported) },
         s.reported ? `Reported ${ago(s.reported, now)}` : "Never reported")),
     problems(s, stale ? undefined : overview),
+    h("div", { class: stale ? "summary outdated" : "summary" }, s.reported && facts(s, overview, now)),
     h("div", { class: stale ? "outdated" : "" },
-      s.reported && facts(s, overview, now),
       !page && h("p", { class: "empty" }, capitalize(props.pageError) || "Loading…"),
       page && overview && [
         h("div", { class: "columns" },
@@ -70,7 +70,7 @@ const item = (tone, text, command) =>
 
 /** @param {Summary} s @param {Overview | undefined} overview @param {number} now */
 function facts(s, overview, now) {
-  const stale = s.health === "stale";
+  const stale = isStale(s);
   const { writes, backup } = s;
   const since = writes.since && `for ${writes.orEarlier ? "at least " : ""}${age(now - Date.parse(writes.since))}`;
   /** @param {string} id @param {string} label @param {ComponentChildren} value @param {ComponentChildren} note */

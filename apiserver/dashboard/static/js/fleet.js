@@ -2,7 +2,7 @@
 
 import { Component, h } from "../lib/preact.js";
 import { ago, bytes, capitalize, count, timestamp } from "./format.js";
-import { HEALTH, banner, cell, clusterLink, dash, engineName, icon, prose, writesCell } from "./ui.js";
+import { HEALTH, banner, cell, clusterLink, dash, engineName, icon, isStale, prose, writesCell } from "./ui.js";
 
 /** @import { ComponentChildren } from "../lib/preact.js" */
 /** @import { Problem, Rollout, Summary } from "./types.js" */
@@ -120,11 +120,15 @@ function row(s, now) {
   const { tone, label } = HEALTH[s.health];
   const problem = s.problems?.[0];
   const issues = s.problems?.filter((p) => p.health !== "busy").length ?? 0;
-  const stale = s.health === "stale";
+  const stale = isStale(s);
   /** @param {string} column @param {ComponentChildren} content */
   const td = (column, content) =>
     h("td", { "data-column": column, class: content ? "" : "none" }, content || dash());
-  return h("tr", { key: `cluster ${s.name}`, class: stale ? "outdated" : "", "data-cluster": s.name, "data-health": s.health },
+  /** Text with a tooltip lies above the link, which covers the row. @param {MouseEvent} event */
+  const onClick = ({ target }) => {
+    if (!(target instanceof HTMLAnchorElement) && !getSelection()?.toString()) location.hash = clusterLink(s.name);
+  };
+  return h("tr", { key: `cluster ${s.name}`, class: stale ? "outdated" : "", "data-cluster": s.name, "data-health": s.health, onClick },
     h("th", { scope: "row" },
       h("span", { class: `mark ${tone}`, role: "img", "aria-label": label, title: label }, icon(tone)),
       h("a", { href: clusterLink(s.name) }, s.name),

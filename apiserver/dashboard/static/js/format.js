@@ -17,7 +17,9 @@ export const ago = (time, now) => `${age(now - Date.parse(time))} ago`;
 /** Returns a duration precisely if it is short. @param {number} ms */
 export function duration(ms) {
   if (ms < 999.5) return `${Math.max(0, Math.round(ms))}ms`;
-  return ms < 60_000 ? `${(ms / 1000).toFixed(1)}s` : age(ms);
+  if (ms < 60_000) return `${(ms / 1000).toFixed(1)}s`;
+  const seconds = Math.floor(ms / 1000) % 60;
+  return ms < 3_600_000 && seconds > 0 ? `${age(ms)}${String(seconds).padStart(2, "0")}s` : age(ms);
 }
 
 /** @param {number} n */

@@ -82,10 +82,13 @@ export const clusterLink = (name) => `#/clusters/${encodeURIComponent(name)}`;
  * @param {Summary} s @returns {Summary}
  */
 export const asStale = (s) => ({
-  ...s, health: "stale", writes: { status: "unknown" },
+  ...s, health: "stale", writes: { status: "unknown", code: "stale" },
   problems: (s.problems ?? []).filter((p) => p.health !== "busy").map((p) =>
     ({ ...p, health: "stale", text: p.health === "stale" ? p.text : `last reported: ${p.text}` })),
 });
+
+/** A cluster without a current report can be critical too. @param {Summary} s */
+export const isStale = (s) => s.health === "stale" || s.writes.code === "stale";
 
 /** @type {Record<string, Cell>} */
 const WRITES = {

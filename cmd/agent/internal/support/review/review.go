@@ -195,7 +195,8 @@ func (r *reviewer) reviewConnections() {
 	for _, m := range r.members() {
 		v, from, why := r.View.Nodes[m.ID], []string(nil), ""
 		own, _ := v.Status.Service(r.State.Primary.Slot)
-		if !v.Reachable || v.HealthySince.IsZero() || r.Time.Sub(v.HealthySince) < connectionGrace {
+		stopped := r.State.Major.Holds(m.ID) // such as the reserve
+		if stopped || !v.Reachable || v.HealthySince.IsZero() || r.Time.Sub(v.HealthySince) < connectionGrace {
 			continue
 		}
 		for _, other := range r.members() {

@@ -106,6 +106,10 @@ func TestRisksOfASwitchover(t *testing.T) {
 		if len(found) != min(1, len(tt.want)) || !strings.Contains(fmt.Sprint(found), tt.want) {
 			t.Errorf("got %+v, want %q", found, tt.want)
 		}
+		r.State.Major = &model.MajorUpgrade{Reserve: "n2", Fenced: r.Time, Nodes: map[model.NodeID]model.MajorStage{"n2": ""}}
+		if found := fmt.Sprint(Cluster(r)); strings.Contains(found, "firewall") {
+			t.Errorf("n2 is stopped as the reserve: got %s", found)
+		}
 	}
 }
 

@@ -163,7 +163,7 @@ func (o *APIReader) fetch(ctx context.Context) (r storedReport, err error) {
 			"ferryman binary and the api-server: %w",
 			o.cluster, err)
 	}
-	r.age, r.stale = c.Time.Sub(c.Summary.Reported).Round(time.Second), c.Summary.Health == fleet.HealthStale
+	r.age, r.stale = c.Time.Sub(c.Summary.Reported).Round(time.Second), c.Summary.IsStale()
 	return r, nil
 }
 
