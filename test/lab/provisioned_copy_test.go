@@ -165,10 +165,16 @@ func TestProvisionedCopyAndDeletion(t *testing.T) {
 			return nil
 		})
 		s.mustFail(t, "api", "ferryman clusters delete dev --confirm dev", "stop the clients", "--accept lost-writes")
+		s.operate(t, "ferryman clusters delete dev --confirm dev --accept lost-writes; cp dev-password old-password; "+
+			"ferryman clusters copy cache dev --to latest --context cache; cmp old-password dev-*-deleted/dev-password")
+		if s.file(t, "old-password") == s.file(t, "dev-password") {
+			t.Error("the second copy has the password of the first")
+		}
 		s.operate(t, "for name in dev cache; do ferryman clusters delete $name --confirm $name --accept lost-writes; done")
 		if hosts := s.hosts(t); len(hosts) > 0 {
 			t.Errorf("the hosts %v are left", hosts)
 		}
+		s.mustFail(t, "api", strings.TrimSpace(s.guide(t, "Redis and NDB Cluster")[0]), "backups of the deleted cluster")
 	})
 }
 
@@ -190,6 +196,8 @@ func (s *provisionedCluster) checkBackupsAreHidden(t *testing.T, host, repositor
 			t.Errorf("the database on %s can run %s for %s", host, command, repository)
 		}
 	}
+	// The mounts are renewed every two seconds.
+	s.run(t, host, "for i in $(seq 25); do ! ls /shared/backups/backup/"+repository+"/backup.info 2>/dev/null || exit 1; sleep 0.2; done")
 }
 
 // stamped returns a script that runs a command, and puts the elapsed seconds before its messages.

@@ -134,7 +134,8 @@ func (k *clusterCreator) run() error {
 	if err != nil {
 		return err
 	}
-	if p.Desired == "" && !k.fromBackups {
+	isNew := p.Desired == "" && !k.fromBackups
+	if isNew {
 		if err := k.checkIsNew(); err != nil {
 			return err
 		}
@@ -164,6 +165,11 @@ func (k *clusterCreator) run() error {
 	resumes := p.Incomplete && order.Replaces == p.Former
 	if k.fromBackups && !resumes {
 		if err := k.confirmReplacement(p, order.Replaces); err != nil {
+			return err
+		}
+	}
+	if isNew {
+		if err := k.succeedDeleted(doc); err != nil {
 			return err
 		}
 	}

@@ -1,8 +1,12 @@
 package changes
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"ferryman/agent/source"
@@ -25,7 +29,7 @@ func (k *clusterCreator) saveDeleted(p unattended.Progress, doc model.Document, 
 		return nil
 	}
 	if _, err := os.Stat(k.deletedFile()); err == nil {
-		if command, _, _ := k.readDeleted(); command == "" {
+		if _, _, saved := k.readDeleted(); !k.sharesRepository(saved, doc) {
 			return cli.Usage("%s is in the way of the desired state that a restore needs; move it", k.deletedFile())
 		}
 	}
@@ -66,4 +70,52 @@ func (k *clusterCreator) deletedCluster() (text, id string, err error) {
 			"that it needs, or remove dns from that file", k.deletedFile())
 	}
 	return text, doc.Backups.TakeOverFrom(), err
+}
+
+func (k *clusterCreator) sharesRepository(a, b model.Document) bool {
+	place := func(r model.Repository) string {
+		r.Name = cmp.Or(r.Name, k.name)
+		return r.String()
+	}
+	return a.Backups != nil && b.Backups != nil && place(a.Backups.Repository) == place(b.Backups.Repository)
+}
+
+// succeedDeleted prepares for a new cluster with the name of a deleted one, whose secrets it must
+// not inherit, and whose backups need the files.
+func (k *clusterCreator) succeedDeleted(doc model.Document) error {
+	_, _, old := k.readDeleted()
+	if old.Backups == nil {
+		return nil
+	} else if k.sharesRepository(old, doc) {
+		return fmt.Errorf("%w: the repository has the backups of the deleted cluster %s; restore them with --from-backups, or pass "+
+			"--set backups.repository.name=%[2]s.2; if you have removed them, remove %s and %[2]s-password too",
+			model.ErrConflict, k.name, k.deletedFile())
+	}
+	dir := filepath.Base(cmp.Or(old.Backups.TakeOverFrom(), k.name)) + "-deleted"
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	// The desired state goes last, so that an interrupted run continues here.
+	for _, file := range []string{k.name + "-backup-key", k.name + "-password", k.name + "-ca.pem", k.deletedFile()} {
+		content, err := os.ReadFile(file)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err == nil {
+			err = atomicfile.Write(filepath.Join(dir, file), content, 0o600)
+		}
+		if err == nil && !isSameFile(file, k.backups.keyFile) {
+			err = os.Remove(file)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot move the files of the deleted cluster to %s: %w", dir, err)
+		}
+	}
+	cli.Say(k.cmd, "moved the files of the deleted cluster %s to %s; its backups need them", k.name, dir)
+	return nil
+}
+
+func isSameFile(a, b string) bool {
+	first, _ := os.Stat(a)
+	second, _ := os.Stat(b)
+	return first != nil && second != nil && os.SameFile(first, second)
 }
