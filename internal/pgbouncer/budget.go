@@ -141,13 +141,21 @@ func (b *budget) settings(share, extra int) map[string]string {
 	}
 }
 
+// withoutLogins are the limits during a pause, when only a cancel request opens a connection. The
+// pause would close it, and PgBouncer would count that as a failed login; see awaitLogins. Such a
+// request may exceed every limit, unless its pool has no size.
+var withoutLogins = map[string]string{"default_pool_size": "0", "max_db_connections": "1", "max_user_connections": "1"}
+
 // applyBudget gives PgBouncer the limits for the last measured demand.
-func (k *keeper) applyBudget(ctx context.Context, d Directive) error {
+func (k *keeper) applyBudget(ctx context.Context, d Directive, paused bool) error {
 	b, extra := &k.budget, 0
 	if k.lookup.fallback {
 		extra = lookupConnections + k.lookup.stuck
 	}
 	wanted := b.settings(shareOf(k.evenShare(d), len(d.Members), b.wants, b.others), extra)
+	if paused {
+		maps.Copy(wanted, withoutLogins)
+	}
 	for name, value := range wanted {
 		if b.applied[name] == value {
 			continue

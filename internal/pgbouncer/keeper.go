@@ -211,12 +211,12 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 	k.answered = time.Now()
 	paused := slices.ContainsFunc(state, func(r row) bool { return r["key"] == "paused" && r["value"] == "yes" })
 	if status.Paused = d.Pause != 0 && time.Now().Before(k.pauseEnds); status.Paused && !paused {
-		return status, errors.Join(failed, k.beginPause(ctx))
+		return status, errors.Join(failed, k.beginPause(ctx, d))
 	}
 	if !status.Paused && !k.moved { // dropTransactions would take the renewed connections for former ones
 		failed = errors.Join(failed, k.renewPools(ctx))
 	}
-	failed = errors.Join(failed, k.count(ctx, d, &status), k.applyBudget(ctx, d), k.trackLookups(ctx, d))
+	failed = errors.Join(failed, k.count(ctx, d, &status), k.applyBudget(ctx, d, status.Paused), k.trackLookups(ctx, d))
 	status.LongestWait = max(status.LongestWait, model.Duration(k.lookup.longestWait().Truncate(time.Second)))
 	if paused && !status.Paused {
 		_, err = k.process.run(ctx, k.dir, "RESUME")
@@ -228,11 +228,16 @@ func (k *keeper) reconcile(ctx context.Context, d Directive) (status model.Poole
 }
 
 // beginPause does nothing while a login to the server is in progress. The next call tries again.
-func (k *keeper) beginPause(ctx context.Context) error {
+func (k *keeper) beginPause(ctx context.Context, d Directive) error {
 	if ended, err := k.awaitLogins(ctx); !ended {
 		return err
 	}
-	return k.process.cmd.Process.Signal(syscall.SIGUSR1) // the command PAUSE would block the console
+	if err := k.process.cmd.Process.Signal(syscall.SIGUSR1); err != nil { // the command PAUSE would block the console
+		return err
+	} else if _, err := k.process.run(ctx, k.dir, "SHOW STATE"); err != nil { // lets it handle the signal first
+		return err
+	}
+	return k.applyBudget(ctx, d, true)
 }
 
 // awaitLogins reports whether the logins to the server have ended within loginTime. PgBouncer

@@ -9,7 +9,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -135,7 +137,7 @@ func TestTenants(t *testing.T) {
 		{"consent", p.checkConsent}, {"change of the lookup", p.checkLookupChange}, {"rights of the lookup", p.checkLookupRights},
 		{"logins", p.checkLogins}, {"reset", p.checkReset}, {"startup parameters", p.checkStartupParameters},
 		{"migration", p.checkMigration}, {"rotation", p.checkRotation}, {"session mode", p.checkSessionMode},
-		{"patched program", p.checkPatch},
+		{"cancel during a pause", p.checkCancelDuringPause}, {"patched program", p.checkPatch},
 	} {
 		if !t.Run(scenario.name, scenario.run) {
 			return
@@ -328,6 +330,26 @@ func (p *tenantTest) checkSessionMode(t *testing.T) {
 	if p.k.stop(); time.Since(began) >= stopTimeout {
 		t.Error("an idle client has held up the stop")
 	}
+}
+
+func (p *tenantTest) checkCancelDuringPause(t *testing.T) {
+	conn := p.mustConnect(t, "user=shop dbname=postgres")
+	mustAsk(t, conn, "begin")
+	p.d.Pause = 1
+	p.await(t, func(s model.PoolerStatus) bool { return len(s.Open) > 0 })
+	var canceller sync.WaitGroup
+	canceller.Go(func() { _ = conn.CancelRequest(t.Context()) }) // it has nothing to cancel
+	p.await(t, func(model.PoolerStatus) bool {
+		pools, _ := p.k.process.run(t.Context(), p.k.dir, "SHOW POOLS")
+		return slices.ContainsFunc(pools, func(r row) bool { return r.number("cl_waiting_cancel_req") > 0 })
+	})
+	mustAsk(t, conn, "commit")
+	p.await(t, func(s model.PoolerStatus) bool { return s.Drained == 1 })
+	p.d.Pause = 0
+	p.await(t, serves)
+	canceller.Wait()
+	mustAsk(t, p.admin, "select count(pg_terminate_backend(pid, 60000)) from pg_stat_activity where usename = 'shop'")
+	mustAsk(t, conn, "select")
 }
 
 func (p *tenantTest) checkPatch(t *testing.T) {
