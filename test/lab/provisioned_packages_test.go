@@ -19,7 +19,7 @@ import (
 )
 
 // bareImage runs before a new host joins. It moves the image's pgBackRest to the repository, beside
-// a newer one, and removes the database. The first attempt to unpack the server then hangs.
+// a newer one, and removes the database. The first attempt to unpack the server hangs.
 const bareImage = `[ ! -e /var/lib/bare ] || exit 0
 touch /var/lib/bare
 cd /srv/packages
@@ -31,7 +31,7 @@ dpkg-deb -Zgzip --build /tmp/old old.deb
 DEBIAN_FRONTEND=noninteractive apt-get purge -y -q postgresql-15 pgbackrest
 install /dev/stdin /usr/local/sbin/dpkg-deb <<'END'
 #!/bin/sh
-case "$*" in *--fsys-tarfile*postgresql-15_*) ! mkdir "/shared/unpacking-$(hostname)" 2>/dev/null || sleep 600 ;; esac
+case "$*" in *--fsys-tarfile*postgresql-15_*) ! mkdir /shared/unpacking 2>/dev/null || sleep 600 ;; esac
 exec /usr/bin/dpkg-deb "$@"
 END
 echo 'DPkg::Path "/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin";' >/etc/apt/apt.conf.d/99lab
@@ -121,7 +121,7 @@ func TestProvisionedExtensions(t *testing.T) {
 			lost := harness.Replicas(s.awaitReplaced(t))[0]
 			s.lab(t, "kill", lost)
 			replacementWait.Until(t, "the new host is unpacking the server", func() error {
-				_, err := os.Stat("/run/lab/.shared/unpacking-orders-n4")
+				_, err := os.Stat("/run/lab/.shared/unpacking")
 				return err
 			})
 			s.lab(t, "kill", "orders-n4")

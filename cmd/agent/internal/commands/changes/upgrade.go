@@ -14,6 +14,7 @@ import (
 	"ferryman/cmd/agent/internal/support/edit"
 	"ferryman/cmd/agent/internal/support/host"
 	"ferryman/cmd/agent/internal/support/onhost"
+	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 	"ferryman/render"
 
@@ -163,8 +164,7 @@ func (u *upgrader) findPackage(version string, running model.Release) (*model.Pa
 	if err != nil {
 		return nil, err
 	}
-	isPattern := func(entry string) bool { return strings.ContainsAny(entry, "*?[") }
-	if allowed := slices.DeleteFunc(list, isPattern); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
+	if allowed := serverPackages(list, u.engine); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
 		name = packageFor(allowed[0], version)
 	}
 	switch {
@@ -176,6 +176,13 @@ func (u *upgrader) findPackage(version string, running model.Release) (*model.Pa
 	}
 	found, err := onhost.FindPackage.Call(u.cmd.Context(), &u.Console, u.client, model.Package{Name: name, Version: cmp.Or(exact, version)})
 	return &found, err
+}
+
+// serverPackages returns the entries of a host's list that can be the database's own package.
+func serverPackages(allowed []string, engine string) []string {
+	return slices.DeleteFunc(allowed, func(entry string) bool {
+		return strings.ContainsAny(entry, "*?[") || slices.Contains(builtin.Resolve(engine).ExtensionPackages, entry)
+	})
 }
 
 // declareInstalled first rolls out the package version that is already installed, so that a failed

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ferryman/agent/rpc"
+	"ferryman/dbhooks/builtin"
 	"ferryman/model"
 )
 
@@ -40,5 +41,12 @@ func TestOtherVersionsOfInstalledPackage(t *testing.T) {
 		if !slices.Equal(got, tt.want) {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
+	}
+}
+
+func TestServerPackageOfAProvisionedHost(t *testing.T) {
+	list := append(slices.Clone(builtin.Resolve("postgresql").ExtensionPackages), "postgresql-15", "postgresql-[12][0-9]")
+	if got := serverPackages(list, "postgresql"); !slices.Equal(got, []string{"postgresql-15"}) {
+		t.Errorf("got %q", got)
 	}
 }
