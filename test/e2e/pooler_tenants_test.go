@@ -49,6 +49,7 @@ type tenantCluster struct {
 
 	mu       sync.Mutex
 	failing  bool // errors are expected
+	pausing  bool // a cancel request may have no effect, so that its statement outlasts the drain
 	done     map[string]int
 	problems []string
 	peak     int
@@ -126,7 +127,7 @@ func (c *tenantCluster) record(one *tenant, operation string, err error) {
 	case err == nil:
 		c.done[operation]++
 		one.succeeded++
-	case c.failing && isOutage(err):
+	case (c.failing || c.pausing && operation == "cancel") && isOutage(err):
 		c.done["interrupted"]++
 	default:
 		c.problems = append(c.problems, fmt.Sprintf("%s tenant %d, %s: %v", time.Now().Format("15:04:05.000"), one.id, operation, err))
@@ -189,19 +190,22 @@ func (c *tenantCluster) awaitWork(t *testing.T) {
 
 func (c *tenantCluster) switchOver(t *testing.T) {
 	c.awaitFailoverReady(t)
+	c.set(&c.pausing, true)
+	defer c.set(&c.pausing, false)
 	c.ferryman("switchover --yes")
 	c.awaitWork(t)
+}
+
+func (c *tenantCluster) set(field *bool, value bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	*field = value
 }
 
 // failOver cuts the primary's host off, with its pooler, and requires all tenants to go on.
 func (c *tenantCluster) failOver(t *testing.T) {
 	host := harness.PrimaryHost(c.awaitFailoverReady(t))
-	expectErrors := func(failing bool) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.failing = failing
-	}
-	expectErrors(true)
+	c.set(&c.failing, true)
 	c.isolate(t, host)
 	c.killHost(t, host)
 	c.await(t, "another primary", harness.Holds(func(r model.Report) bool {
@@ -212,7 +216,7 @@ func (c *tenantCluster) failOver(t *testing.T) {
 	c.startHost(t, host)
 	c.awaitFailoverReady(t)
 	c.awaitWork(t)
-	expectErrors(false)
+	c.set(&c.failing, false)
 	c.awaitWork(t)
 }
 
