@@ -470,7 +470,7 @@ var table = []stage{
 		tests: "NDBRollingRestartBenchmark"},
 	{name: "major upgrade benchmark", tier: manual, tests: "MajorBenchmark", needs: "postgresql=17",
 		packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network", "as-nobody"}},
-	{name: "pooler throughput", tier: manual, suite: e2ePostgresNetwork, tests: "PoolerThroughput", env: long,
+	{name: "pooler throughput", tier: manual, suite: e2ePostgresNetwork, tests: "PoolerThroughputBenchmark", env: long,
 		needs: "postgresql agent pgbouncer=sid"},
 	{name: "pooler benchmark", tier: manual, suite: e2ePostgresNetwork, tests: "PoolerBenchmark", env: long,
 		needs: "postgresql agent drivers patroni pgbouncer=trixie"},

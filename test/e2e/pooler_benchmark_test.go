@@ -27,8 +27,8 @@ import (
 // if rows are lost.
 func TestPoolerBenchmark(t *testing.T) { measurePooler(t, driverCluster.compareStalls) }
 
-// TestPoolerThroughput compares the pooler with PgBouncers that are configured by hand.
-func TestPoolerThroughput(t *testing.T) { measurePooler(t, driverCluster.compareThroughput) }
+// TestPoolerThroughputBenchmark compares the pooler with PgBouncers that are configured by hand.
+func TestPoolerThroughputBenchmark(t *testing.T) { measurePooler(t, driverCluster.compareThroughput) }
 
 func measurePooler(t *testing.T, compare func(driverCluster, *testing.T, string, measurements)) {
 	c, f := newDriverCluster(t, true), measurements{}
